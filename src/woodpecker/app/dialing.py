@@ -76,7 +76,7 @@ async def kafka_addresses(store: Client) -> dict[str, list[tuple[str, int]]]:
     if known is None:
         return {}
     nodes = {
-        name: one.record for name, one in (await records.all(NODES)).items() if one.record.is_up
+        name: node.record for name, node in (await records.all(NODES)).items() if node.record.is_up
     }
     return {
         nodes[broker.node].address: [(host, port) for _, host, port in broker.addresses]

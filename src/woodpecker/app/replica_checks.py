@@ -75,10 +75,10 @@ class Channels:
     async def add(self, log: Log, fold: Fold) -> None:
         """Note the partitions of one log."""
         history = await load_history(log)
-        for vcid, one in fold.vchannels.items():
-            start = stored_start(fold, vcid, max(one.seq, one.trim_before))
-            self._bounds[one.name] = Bounds(
-                partition=PartitionId(vcid, created_tick=one.tick),
+        for vcid, vchannel in fold.vchannels.items():
+            start = stored_start(fold, vcid, max(vchannel.seq, vchannel.trim_before))
+            self._bounds[vchannel.name] = Bounds(
+                partition=PartitionId(vcid, created_tick=vchannel.tick),
                 start=start,
                 end=fold.next_seq,
                 history=history,
@@ -124,11 +124,11 @@ class NeededLogs:
 
     def add_partitions(self, fold: Fold) -> None:
         """Note the partitions of one log."""
-        for vcid, one in fold.vchannels.items():
-            self._created_ticks[one.name] = one.tick
+        for vcid, vchannel in fold.vchannels.items():
+            self._created_ticks[vchannel.name] = vchannel.tick
             names = [x for _, x in fold.subscriptions.keys_of(vcid) if channel_snapshots.logs_in(x)]
-            if names and stored_start(fold, vcid, max(one.seq, one.trim_before)).offset:
-                self._holds += [(one.name, name) for name in names]
+            if names and stored_start(fold, vcid, max(vchannel.seq, vchannel.trim_before)).offset:
+                self._holds += [(vchannel.name, name) for name in names]
 
     def add_listings(self, log: str, listings: Iterable[Listing]) -> None:
         """Note the lists of snapshots that a log has."""
@@ -167,9 +167,9 @@ async def read_channels(env: Environment) -> Channels:
     """Fold the service's logs up to their tails. Raises: Corrupt, NotFound, Unavailable."""
     records = StreamRecords(env.catalog.store, env.runtime)
     stored = await records.all(codec.VCHANNELS)
-    channels = Channels({name: one.record.partitions for name, one in stored.items()})
-    for one in (await records.all(codec.PCHANNELS)).values():
-        manifest = await env.catalog.read(one.record.log)
+    channels = Channels({name: channel.record.partitions for name, channel in stored.items()})
+    for pchannel in (await records.all(codec.PCHANNELS)).values():
+        manifest = await env.catalog.read(pchannel.record.log)
         log = Log(env, manifest.name, manifest.log_id)
         fold = await checkpoints.load_checkpoint(records, log, env.runtime)
         end = max(fold.next_seq, await acknowledged_tail(env, log.name, log.log_id))
@@ -196,13 +196,13 @@ async def can_start(
     owner = listing.owner
     if channels.continue_from(owner, ()):
         return True
-    for one in listing.kept:
+    for snapshot in listing.kept:
         names = [
-            channel_snapshots.head_name(owner.name, one),
-            *snapshots.part_names(owner.name, one),
+            channel_snapshots.head_name(owner.name, snapshot),
+            *snapshots.part_names(owner.name, snapshot),
         ]
         if copied is None or all(name in copied for name in names):
-            head = await log.head_if_intact(owner, one)
+            head = await log.head_if_intact(owner, snapshot)
             if head is not None and await is_usable(log, head, channels):
                 return True
     return False
@@ -216,8 +216,8 @@ async def is_overtaken(log: SnapshotLog, listing: Listing, channels: Channels) -
     owner = listing.owner
     if not channels.have_passed(owner, ()):
         return False
-    for one in listing.kept:
-        head = await log.head_if_intact(owner, one)
+    for snapshot in listing.kept:
+        head = await log.head_if_intact(owner, snapshot)
         if head is None or not channels.have_passed(owner, head.places):
             return False
     return listing in await log.listings()
@@ -241,14 +241,15 @@ async def stranded(
     """Return an error for each replica that cannot start."""
     return [
         Corrupt(
-            f"log {log.name!r}: {one.owner} cannot start, because no intact snapshot lies between "
-            f"the start and the end of its channel: {ADVICE}. {how_to_remove(log, one.owner)}",
-            where=f"log {log.name!r}: the snapshots of {one.owner}",
+            f"log {log.name!r}: {listing.owner} cannot start, because no intact snapshot lies "
+            f"between the start and the end of its channel: {ADVICE}. "
+            f"{how_to_remove(log, listing.owner)}",
+            where=f"log {log.name!r}: the snapshots of {listing.owner}",
         )
-        for one in listings
+        for listing in listings
         # Without snapshots and without its channel, nothing is known against it.
-        if one.kept or channels.continue_from(one.owner, ()) is not None
-        if not await can_start(log, one, channels, copied)
+        if listing.kept or channels.continue_from(listing.owner, ()) is not None
+        if not await can_start(log, listing, channels, copied)
     ]
 
 
@@ -260,13 +261,15 @@ async def verify_replicas(log: Log) -> None:
         if not listings:
             return
         channels = await read_channels(saved.env)
-        failed = [one for one in listings if not await can_start(saved, one, channels)]
+        failed = [listing for listing in listings if not await can_start(saved, listing, channels)]
         # A list that was the same before and after the folds has allowed no further trim.
         now = await saved.listings()
-        for error in await stranded(saved, [one for one in failed if one in now], channels):
+        for error in await stranded(
+            saved, [listing for listing in failed if listing in now], channels
+        ):
             raise error
-        owners = {one.owner for one in failed}
-        listings = [one for one in now if one.owner in owners and one not in failed]
+        owners = {listing.owner for listing in failed}
+        listings = [listing for listing in now if listing.owner in owners and listing not in failed]
     raise Unavailable(
         f"log {log.name!r}: its snapshots are replaced faster than they can be verified; try again"
     )

@@ -62,7 +62,7 @@ def decode_loosely(data: bytes) -> str:
 def lines_of_text(text: str) -> list[str]:
     """Return the non-empty lines, without surrounding whitespace."""
     # Files that were joined with ``cat`` have a byte-order mark where each of them began.
-    return [line for each in text.splitlines() if (line := each.lstrip(_MARK).strip())]
+    return [line for paragraph in text.splitlines() if (line := paragraph.lstrip(_MARK).strip())]
 
 
 def decode_secret(data: bytes) -> bytes:

@@ -143,7 +143,9 @@ class LazyCommands(Mapping[str, Any]):
     """Maps names to commands, and builds a command when it is first looked up."""
 
     def __init__(self) -> None:
-        self._listed = {each.name: each for section in SECTIONS.values() for each in section}
+        self._listed = {
+            command.name: command for section in SECTIONS.values() for command in section
+        }
         self._built: dict[str, Any] = {}
 
     def __getitem__(self, name: str) -> Any:  # noqa: ANN401  click's or typer's own command
@@ -170,6 +172,8 @@ def _build(listed: Listed) -> object:
     else:
         listed.source(app)
     # Building a command takes time, so drop the others that the same module has registered.
-    app.registered_commands = [each for each in app.registered_commands if each.name == listed.name]
-    app.registered_groups = [each for each in app.registered_groups if each.name == listed.name]
+    app.registered_commands = [
+        command for command in app.registered_commands if command.name == listed.name
+    ]
+    app.registered_groups = [group for group in app.registered_groups if group.name == listed.name]
     return typer.main.get_group(app).commands[listed.name]

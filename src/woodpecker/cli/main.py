@@ -40,7 +40,7 @@ class Commands(TyperGroup):
 
     def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401  as TyperGroup
         sections = {
-            heading: [(each.name, each.summary) for each in listed]
+            heading: [(command.name, command.summary) for command in listed]
             for heading, listed in SECTIONS.items()
         }
         formatter.write(help_text(ctx, sections))

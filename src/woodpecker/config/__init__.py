@@ -166,13 +166,13 @@ def load(
     in_use = _store_of(chosen["store"], file)
     _drop_those_of_other_stores(chosen, stores, in_use)
     for name in paths.PATHS:
-        one = chosen[name]
-        if isinstance(one.value, str) and one.source != "default":
-            paths.check_expanded(name, one.value, one.source)
-            paths.check_local(name, one.value, one.source)
-            if file is not None and one.source == str(file):
-                paths.check_unambiguous(file, name, one.value, cwd)
-                chosen[name] = replace(one, value=paths.beside(file, one.value))
+        choice = chosen[name]
+        if isinstance(choice.value, str) and choice.source != "default":
+            paths.check_expanded(name, choice.value, choice.source)
+            paths.check_local(name, choice.value, choice.source)
+            if file is not None and choice.source == str(file):
+                paths.check_unambiguous(file, name, choice.value, cwd)
+                chosen[name] = replace(choice, value=paths.beside(file, choice.value))
     _check_together(chosen)
     return Config(chosen, file, store_outranks_address=_outranks_address(chosen, stores, in_use))
 
@@ -295,7 +295,7 @@ def _as_text(setting: Setting, value: object) -> object:
     if "on" in words and word in _YES:
         return "on"
     if setting.name in _LISTS and isinstance(value, list):
-        return ",".join(value) if all(isinstance(each, str) for each in value) else value
+        return ",".join(value) if all(isinstance(element, str) for element in value) else value
     return str(value) if setting.name in _NAMES and type(value) is int else value
 
 

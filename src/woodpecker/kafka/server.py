@@ -123,7 +123,10 @@ class KafkaServer:
         """
         bound = []
         for listener in listeners:
-            owns_port = listener.port and [one.port for one in listeners].count(listener.port) == 1
+            owns_port = (
+                listener.port
+                and [configured.port for configured in listeners].count(listener.port) == 1
+            )
             try:
                 if listener.host == "::" and owns_port:
                     port = await self._bind_both_families(listener)
@@ -210,7 +213,7 @@ class KafkaServer:
             if passed_ms < IDLE_CHECK_MS and not stalls.are_likely(now_ms(), since_ms):
                 continue
             # A client may have sent a request while the others were looked at.
-            idle_ms = {one: one.count_idle(0) for one in await self._look_after_all(passed_ms)}
+            idle_ms = {idle: idle.count_idle(0) for idle in await self._look_after_all(passed_ms)}
             stalled, ordinary = stalls.to_close(idle_ms, now_ms(), since_ms)
             for connection in stalled:
                 connection.abort()
@@ -234,7 +237,7 @@ class KafkaServer:
                     connection.abort()
                 elif may_matter(connection.session):
                     suspects.append(connection)
-        return [one for one in suspects if one in self._connections]
+        return [suspect for suspect in suspects if suspect in self._connections]
 
     async def _turn_away(self) -> None:
         """Disconnect all clients while this member has stepped aside.

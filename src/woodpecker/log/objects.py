@@ -179,8 +179,8 @@ class LogObjects:
 
     async def list(self, prefix: str = "") -> list[LogObject]:
         """Return the objects whose names start with ``prefix``, sorted by name."""
-        found = [one async for page in pages_of(self, prefix) for one in page]
-        return sorted(found, key=lambda one: one.name)
+        found = [obj async for page in pages_of(self, prefix) for obj in page]
+        return sorted(found, key=lambda obj: obj.name)
 
     async def delete(self, *names: str) -> None:
         """Delete objects. Names that do not exist are ignored.

@@ -20,7 +20,7 @@ def log_visibly(
 
 
 def _is_heard(logger: logging.Logger) -> bool:
-    if any(not isinstance(one, logging.NullHandler) for one in logger.handlers):
+    if any(not isinstance(handler, logging.NullHandler) for handler in logger.handlers):
         return True
     # A program that stops the propagation has decided where these messages go.
     return not logger.propagate or (logger.parent is not None and _is_heard(logger.parent))

@@ -61,9 +61,9 @@ def status_without_names(status: object, key: bytes) -> object:
 
     def hidden(value: object, field: str) -> object:
         if isinstance(value, dict):
-            return {name: hidden(one, name) for name, one in value.items()}
+            return {name: hidden(inner, name) for name, inner in value.items()}
         if isinstance(value, list | tuple):
-            return [hidden(one, field) for one in value]
+            return [hidden(inner, field) for inner in value]
         return _pseudonym(value, key) if isinstance(value, str) and field not in _PLAIN else value
 
     return hidden(msgspec.to_builtins(status), "")

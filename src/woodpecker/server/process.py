@@ -374,7 +374,7 @@ class Process(Generic[Facts]):
 
     def _status_page(self, key: bytes | None) -> Callable[[], Page]:
         status = self.status()
-        workers = [{"pid": one.pid, "waits_for": one.waits_for} for one in self.workers]
+        workers = [{"pid": worker.pid, "waits_for": worker.waits_for} for worker in self.workers]
 
         def make() -> Page:
             journal, *pages = _pages_of([self.journal, *self.workers], "/status")

@@ -144,7 +144,7 @@ class Tally(LoggingObserver, SeriesBinder, Collector):
 
     def _with_created(self, family: Metric) -> Metric:
         sums = (f"{family.name}_total", f"{family.name}_sum")
-        for sample in [one for one in family.samples if one.name in sums]:
+        for sample in [other for other in family.samples if other.name in sums]:
             family.add_sample(f"{family.name}_created", sample.labels, self._created_s)
         return family
 

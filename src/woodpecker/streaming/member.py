@@ -294,7 +294,7 @@ class PchannelLogs:
     async def journals(self) -> list[JournalRecord]:
         """Read the records of the LogStore nodes. Raises: Unavailable."""
         env = self._client.environment
-        return [one.record for one in await NodeRecords(env.catalog.store, env.runtime).all()]
+        return [node.record for node in await NodeRecords(env.catalog.store, env.runtime).all()]
 
     async def mode_problem(self, mode: str) -> str:
         """Say why a new channel cannot have this mode, or return "". Raises: Unavailable."""

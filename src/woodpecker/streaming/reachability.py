@@ -154,7 +154,7 @@ class ReachabilityProbe:
 
     async def _on_record(self) -> Sequence[str]:
         stored = (await self._records.all(NODES)).values()
-        return [each.record.address for each in stored if each.record.is_up]
+        return [node.record.address for node in stored if node.record.is_up]
 
 
 class LinkProbe:
@@ -191,4 +191,6 @@ class LinkProbe:
                 unanswered.pop(address, None)
             elif address in wanted and address in unanswered:
                 unanswered[address] = now_ms - ANSWER_MS
-        self.unreached = {one: self.unreached.get(one, now_ms) for one in due if one in unanswered}
+        self.unreached = {
+            peer: self.unreached.get(peer, now_ms) for peer in due if peer in unanswered
+        }

@@ -258,7 +258,7 @@ def _as_records(rows: list[list[Any]]) -> list[KafkaRecord]:
 
 def _as_texts(config: Mapping[str, str | int] | None) -> dict[str, str]:
     if not isinstance(config, Mapping | None) or not all(
-        isinstance(one, str) for one in config or ()
+        isinstance(name, str) for name in config or ()
     ):
         raise InvalidRequest(f"config={config!r}: give a dict of settings by name")
     return {name: str(value) for name, value in (config or {}).items()}

@@ -207,7 +207,10 @@ def _merged(outer: object, inner: object) -> object:
 def _configured(config: pytest.Config) -> dict[str, Any]:
     """Return the arguments of ``KafkaBroker`` that pytest's configuration has."""
     _declare_settings(config.pluginmanager)
-    return {"port": _port(config), **{one: _pairs(config, one) for one in ("config", "users")}}
+    return {
+        "port": _port(config),
+        **{option: _pairs(config, option) for option in ("config", "users")},
+    }
 
 
 def _port(config: pytest.Config) -> int:

@@ -120,7 +120,7 @@ def refuse_open_store(directory: Path, entries: Sequence[str]) -> None:
         raise InvalidRequest(
             f"other users of this machine can read {found[0]}, and with it the messages or the "
             "cluster's secret, but this process cannot change that: run "
-            f"`chmod o-rwx {shlex.join(str(one.resolve()) for one in found)}` as the owner, or "
+            f"`chmod o-rwx {shlex.join(str(path.resolve()) for path in found)}` as the owner, or "
             "mount the file system with a mode that excludes them"
         )
 

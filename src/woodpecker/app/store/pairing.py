@@ -77,7 +77,7 @@ class PairingNotes:
 
     async def describe(self) -> str:
         """Say where the current metadata is."""
-        urls = sorted({one.metadata for one in await self.noted()})
+        urls = sorted({pairing.metadata for pairing in await self.noted()})
         return (
             " or ".join(f"at {url}" if url else "in the store itself" for url in urls)
             or "elsewhere"

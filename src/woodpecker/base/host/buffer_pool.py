@@ -137,9 +137,9 @@ class BufferPool:
             self._round += 1
             self._collect()
             oldest = self._round - IDLE_ROUNDS
-            for buffer in [one for one in self._free if one.round < oldest]:
+            for buffer in [other for other in self._free if other.round < oldest]:
                 self._drop_free(buffer)
-            for buffer in [one for one in self._lent if one.round < oldest]:
+            for buffer in [other for other in self._lent if other.round < oldest]:
                 self._drop_lent(buffer)
 
     def resize(self, limit_bytes: int) -> None:

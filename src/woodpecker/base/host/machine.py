@@ -51,7 +51,7 @@ def family_of(pid: int) -> list[int]:
     family, newest = [], [pid]
     while newest:
         family += newest
-        newest = [one for one, fields in stats.items() if fields and int(fields[1]) in newest]
+        newest = [child for child, fields in stats.items() if fields and int(fields[1]) in newest]
     return family
 
 

@@ -234,5 +234,5 @@ class ThreadPool:
 
 
 def _count_abandoned(name: str) -> int:
-    workers = (one for one in threading.enumerate() if isinstance(one, _Worker))
-    return sum(one.name == name and one.is_abandoned for one in workers)
+    workers = (thread for thread in threading.enumerate() if isinstance(thread, _Worker))
+    return sum(worker.name == name and worker.is_abandoned for worker in workers)

@@ -51,8 +51,10 @@ def _pollers() -> list[Any]:
 
 
 def _replace_reader(poller: Any, loop: asyncio.AbstractEventLoop) -> None:  # noqa: ANN401  a private class
-    ends = [one for one in gc.get_referents(poller) if isinstance(one, socket.socket)]
-    reader, writer = sorted(ends, key=lambda one: one.getblocking())
+    ends = [
+        referent for referent in gc.get_referents(poller) if isinstance(referent, socket.socket)
+    ]
+    reader, writer = sorted(ends, key=lambda end: end.getblocking())
 
     def wake() -> None:
         with suppress(BlockingIOError):

@@ -119,7 +119,7 @@ def _copied(modules: dict[str, ModuleType]) -> Iterator[None]:
     try:
         yield
     finally:
-        sys.meta_path = [one for one in sys.meta_path if one is not finder]
+        sys.meta_path = [other for other in sys.meta_path if other is not finder]
 
 
 def _copy(file: str) -> str:

@@ -129,7 +129,7 @@ class Submissions:
             self._failing[self] = None
 
     def _prune(self, kept: int) -> None:
-        self._failed = deque(one for one in self._failed if not _is_retrieved(one))
+        self._failed = deque(future for future in self._failed if not _is_retrieved(future))
         while len(self._failed) > kept:
             error = self._failed.popleft().exception()
             assert error is not None
@@ -237,7 +237,9 @@ class Senders:
         """Return one error for all entries that are unwritten or failed, and forget all senders."""
         senders, self._open = self._open, {}
         _in_use.discard(self)
-        errors = [error for one in list(self._failing) if (error := one.take_error())]
+        errors = [
+            error for submissions in list(self._failing) if (error := submissions.take_error())
+        ]
         for sender in senders.values():
             sender.submissions.dismiss()
             if count := sender.unwritten:

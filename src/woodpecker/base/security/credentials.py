@@ -94,7 +94,7 @@ def make_access(
     paths = {name: _file(name, path) for name, path in files.items() if path is not None}
     if secret is None and secret_file is None:
         secret, secret_file = _from_environment(environ, SECRET, SECRET_FILE)
-    if all(one is None for one in (key, key_file, token, token_file)):
+    if all(source is None for source in (key, key_file, token, token_file)):
         key, key_file = _from_environment(environ, KEY, KEY_FILE)
         token, token_file = _from_environment(environ, TOKEN, TOKEN_FILE)
     _check_token(token, token_file, has_key=bool(key or key_file))
@@ -130,11 +130,11 @@ def _from_environment(
 
     Raises: InvalidRequest: one of the variables is set but empty.
     """
-    for one in (file_name, name):
-        if one in environ and not setting_of(environ[one]):
+    for variable in (file_name, name):
+        if variable in environ and not setting_of(environ[variable]):
             raise InvalidRequest(
-                f"{one} is set but empty, which would switch protection off: unset it, or give it a "
-                "value"
+                f"{variable} is set but empty, which would switch protection off: unset it, or "
+                "give it a value"
             )
     if file_name in environ:
         return None, setting_of(environ[file_name])

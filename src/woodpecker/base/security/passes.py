@@ -91,7 +91,7 @@ def header(passes: Sequence[SigningKey], path: str, now_ms: int) -> str:
     """Build the header for one call. All ``passes`` must belong to the same user."""
     user = passes[0].user
     text = _text(user, now_ms, path)
-    proofs = (urlsafe_b64encode(_proof(one, text)).decode() for one in passes[:MOST_PROOFS])
+    proofs = (urlsafe_b64encode(_proof(key, text)).decode() for key in passes[:MOST_PROOFS])
     return f"{SCHEME}{quote(user, safe=_PLAIN)}/{now_ms}/{'/'.join(proofs)}"
 
 

@@ -220,5 +220,5 @@ def _escaped(user: str) -> str:
     return user.replace("=", "=3D").replace(",", "=2C")
 
 
-def _xor(one: bytes, other: bytes) -> bytes:
-    return bytes(a ^ b for a, b in zip(one, other, strict=True))
+def _xor(first: bytes, other: bytes) -> bytes:
+    return bytes(a ^ b for a, b in zip(first, other, strict=True))

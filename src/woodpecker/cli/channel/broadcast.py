@@ -111,7 +111,7 @@ def send(
 
         return await send_broadcast(
             admin.environment,
-            [name for each in to.split(",") if (name := each.strip())],
+            [name for part in to.split(",") if (name := part.strip())],
             _as_typed(payload),
             key=key,
             type=type_,
@@ -139,7 +139,7 @@ def list_broadcasts(ctx: typer.Context) -> None:
 
     found = with_admin(session, work)
     if session.is_json:
-        print_json([_facts(each) for each in found])
+        print_json([_facts(broadcast) for broadcast in found])
     else:
         head = ("id", "key", "state", "written", "skipped", "why")
         print_table(

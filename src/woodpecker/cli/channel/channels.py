@@ -265,10 +265,10 @@ def list_channels(
 
 def _print_list(channels: list[dict[str, Any]]) -> None:
     fields = ["name", "vcid", "pchannel", "partitions", "state"]
-    if any(one["mode"] for one in channels):
+    if any(channel["mode"] for channel in channels):
         fields.append("mode")
     head = ["number" if field == "vcid" else field for field in fields]
-    print_table(head, [[one[field] or "" for field in fields] for one in channels])
+    print_table(head, [[channel[field] or "" for field in fields] for channel in channels])
 
 
 def describe(ctx: typer.Context, name: ChannelName) -> None:
@@ -296,11 +296,13 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
             "not_enforced": caveats_of(info),
             "read_point": {"seq": position.seq, "tick": position.tick, "term": position.term},
             "cursors": list(map(_cursor, listed.cursors)),
-            "parts": [{"vcid": one.vcid, "pchannel": one.pchannel} for one in parts],
-            "read_bytes": sum(one.read_bytes for one in (first, *others)),
-            "own_bytes": sum(one.own_bytes for one in (first, *others)),
-            "stored_bytes": sum(one.stored_bytes for one in (first, *others)),
-            "archived_bytes": sum(one.archived_bytes for one in (first, *others)),
+            "parts": [
+                {"vcid": partition.vcid, "pchannel": partition.pchannel} for partition in parts
+            ],
+            "read_bytes": sum(point.read_bytes for point in (first, *others)),
+            "own_bytes": sum(point.own_bytes for point in (first, *others)),
+            "stored_bytes": sum(point.stored_bytes for point in (first, *others)),
+            "archived_bytes": sum(point.archived_bytes for point in (first, *others)),
         }
 
     found = with_admin(session, work)
@@ -338,8 +340,8 @@ def _print_description(name: str, found: dict[str, Any]) -> None:
     parts = found.pop("parts")
     if len(parts) > 1:
         found["parts"] = "\n".join(
-            f"{name}:{at}: number {one['vcid']} on {one['pchannel']}"
-            for at, one in enumerate(parts)
+            f"{name}:{at}: number {partition['vcid']} on {partition['pchannel']}"
+            for at, partition in enumerate(parts)
         )
     stored, archived = (bytes_text(found.pop(key)) for key in ("stored_bytes", "archived_bytes"))
     found["size"] = f"{stored}, of which {archived} in the archive"

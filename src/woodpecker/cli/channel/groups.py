@@ -37,11 +37,11 @@ def list_groups(ctx: typer.Context, kafka: Brokers = None) -> None:
     session: Session = ctx.obj
     found = _with_admin(session, kafka, lambda admin: admin.all())
     if session.is_json:
-        print_json([_facts(one) for one in found])
+        print_json([_facts(group) for group in found])
         return
     rows = [
-        (one.group, one.state, len(one.clients), one.messages, _seconds(one.seconds))
-        for one in found
+        (group.group, group.state, len(group.clients), group.messages, _seconds(group.seconds))
+        for group in found
     ]
     print_table(("group", "state", "members", "lag", "behind"), rows)
 
@@ -69,14 +69,14 @@ def describe(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> Non
     )
     rows = [
         (
-            one.topic,
-            one.partition,
-            _offset(one.offset),
-            one.end,
-            one.messages,
-            _seconds(one.seconds),
+            partition.topic,
+            partition.partition,
+            _offset(partition.offset),
+            partition.end,
+            partition.messages,
+            _seconds(partition.seconds),
         )
-        for one in found.partitions
+        for partition in found.partitions
     ]
     print_table(("topic", "partition", "offset", "end", "lag", "behind"), rows)
 

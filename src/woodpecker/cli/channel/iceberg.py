@@ -310,7 +310,7 @@ def status(
 
 async def _selected(client: StreamingClient, selection: Selection) -> list[str]:
     """Return the channels that match. A plain name is kept even if no channel has it."""
-    plain = [one for one in selection.patterns if not set(one) & set("*?[")]
+    plain = [pattern for pattern in selection.patterns if not set(pattern) & set("*?[")]
     listed = [] if len(plain) == len(selection.patterns) else await client.list_channels()
     return [name for name in dict.fromkeys([*plain, *listed]) if name in selection]
 

@@ -109,8 +109,10 @@ class _Printer:
         if (decoder := self._decoder) is None:
             self._out.writelines(map(self._format, batch))
             return
-        await decoder.load([one.payload for one in batch], [one.key for one in batch])
-        self._out.writelines(self._format(self._decoded(one, decoder)) for one in batch)
+        await decoder.load(
+            [message.payload for message in batch], [message.key for message in batch]
+        )
+        self._out.writelines(self._format(self._decoded(message, decoder)) for message in batch)
 
     def _decoded(self, message: Message, decoder: Decoder) -> Message:
         decoded = copy(message)
@@ -256,7 +258,11 @@ async def copy_out(client: StreamingClient, request: ConsumeOptions, out: Binary
         return
     async with _reading(client.environment.runtime, channel, request, stop) as batches:
         async for found in batches:
-            batch = found if below_tick is None else [one for one in found if one.tick < below_tick]
+            batch = (
+                found
+                if below_tick is None
+                else [message for message in found if message.tick < below_tick]
+            )
             batch = batch if left is None else batch[:left]
             await printer.write(batch)
             if request.follow:
@@ -280,7 +286,7 @@ async def copy_subscribed(
     """Write messages to ``out`` under a cursor; each is acknowledged when it is written."""
     channel = await client.open_channel(request.name)
     start, printer = request.begin, _Printer(request, channel, out)
-    if request.start and any(one.name == cursor for one in await channel.subscriptions()):
+    if request.start and any(state.name == cursor for state in await channel.subscriptions()):
         warn(
             f"--from has no effect: subscription {cursor} exists and continues from its position; "
             "`woodpecker subscription reset` moves it"

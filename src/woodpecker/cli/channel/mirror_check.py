@@ -31,8 +31,8 @@ class CheckOptions:
 
 def joined(verdicts: Collection[Readiness], allowed: Iterable[str]) -> Readiness:
     """Join the results for several sources, and remark each override that had no effect."""
-    findings = [one for verdict in verdicts for one in verdict.findings]
-    unused = sorted(set(allowed) - {one.key for one in findings})
+    findings = [finding for verdict in verdicts for finding in verdict.findings]
+    unused = sorted(set(allowed) - {finding.key for finding in findings})
     remarks = [remark for verdict in verdicts for remark in verdict.remarks]
     # An allowed gap is no longer found.
     remarks += [
@@ -44,7 +44,8 @@ def joined(verdicts: Collection[Readiness], allowed: Iterable[str]) -> Readiness
 def as_json(verdict: Readiness) -> dict[str, object]:
     """Return the fields ``findings`` and ``notes``."""
     findings = [
-        {**asdict(one), "allow": None if one.kind in FINAL else one.key} for one in verdict.findings
+        {**asdict(finding), "allow": None if finding.kind in FINAL else finding.key}
+        for finding in verdict.findings
     ]
     return {"findings": findings, "notes": verdict.remarks}
 
@@ -53,11 +54,17 @@ def print_verdict(verdict: Readiness, warnings: Collection[str] = ()) -> None:
     """Print the remarks, and each finding with its remedy. ``warnings`` are kinds that fail nothing."""
     for remark in verdict.remarks:
         print(one_line(f"note: {remark}"))
-    for one in verdict.findings:
-        label = "allowed" if one.is_allowed else "warning" if one.kind in warnings else "problem"
-        print(one_line(f"{label}: {one.problem}"))
+    for finding in verdict.findings:
+        label = (
+            "allowed"
+            if finding.is_allowed
+            else "warning"
+            if finding.kind in warnings
+            else "problem"
+        )
+        print(one_line(f"{label}: {finding.problem}"))
         # The reason for a stop ends with its own remedy.
-        if not one.is_allowed and one.kind != STOPPED:
-            print(f"  remedy: {one_line(one.remedy)}")
-        if not one.is_allowed and one.kind not in FINAL:
-            print(f"  or accept it: --allow {one_line(shlex.quote(one.key))}")
+        if not finding.is_allowed and finding.kind != STOPPED:
+            print(f"  remedy: {one_line(finding.remedy)}")
+        if not finding.is_allowed and finding.kind not in FINAL:
+            print(f"  or accept it: --allow {one_line(shlex.quote(finding.key))}")

@@ -44,6 +44,6 @@ def selection_of(patterns: list[str] | None, excluded: list[str] | None = None) 
     """Return the topics that these options select. Each value may be a list with commas."""
 
     def split(values: list[str]) -> list[str]:
-        return [one.strip() for value in values for one in value.split(",")]
+        return [part.strip() for value in values for part in value.split(",")]
 
     return Selection(split(patterns or ["*"]), split(excluded or []))

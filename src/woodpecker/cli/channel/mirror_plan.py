@@ -45,13 +45,13 @@ class DryRun:
             found = await survey(link, scope, Stage.PLAN)
             facts, chosen = found.facts, None
             verdict = joined([check(facts, self.allowed)], self.allowed)
-            if acls is not None and all(one.kind != NO_ACLS for one in verdict.findings):
-                copied = [name for name, one in facts.topics.items() if not one.stop_reason]
+            if acls is not None and all(finding.kind != NO_ACLS for finding in verdict.findings):
+                copied = [name for name, topic in facts.topics.items() if not topic.stop_reason]
                 chosen = await link.patiently(lambda: acls.plan(copied))
         groups = [
             name
-            for name, one in facts.groups.items()
-            if any(topic in facts.topics for topic, _ in one.there)
+            for name, group in facts.groups.items()
+            if any(topic in facts.topics for topic, _ in group.there)
         ]
         self._show(planned_topics(found.topics), groups, chosen, verdict)
 
@@ -63,19 +63,19 @@ class DryRun:
         verdict: Readiness,
     ) -> None:
         # A pattern without a topic is no error, because such a topic may be created later.
-        patterns = self.selection.unmatched([one.topic for one in topics])
+        patterns = self.selection.unmatched([topic.topic for topic in topics])
         remarks = [no_match(self.servers, patterns)] if patterns else []
-        remarks += [f"{one.topic}: {remark}" for one in topics for remark in one.remarks]
+        remarks += [f"{topic.topic}: {remark}" for topic in topics for remark in topic.remarks]
         remarks += [*verdict.remarks, *dict.fromkeys(acls.remarks if acls else ())]
         remarks += [] if self.with_acls else ["ACLs are copied only with --acls"]
         verdict = replace(verdict, remarks=[*remarks, "users, passwords and quotas are not copied"])
-        problems = [one.text for one in verdict.blocking if one.kind not in WARNINGS]
+        problems = [finding.text for finding in verdict.blocking if finding.kind not in WARNINGS]
         acl_count = len(acls.denials) + len(acls.grants) if acls else 0
         if self.session.is_json:
             plan = {"topics": topics, "groups": groups, "acls": acl_count, "problems": problems}
             print_json({**plan, **as_json(verdict)})
         else:
-            rows = [(one.topic, one.action, one.partitions, one.lag) for one in topics]
+            rows = [(topic.topic, topic.action, topic.partitions, topic.lag) for topic in topics]
             print_table(("topic", "action", "partitions", "offsets to copy"), rows)
             print(f"\nwould copy {counted(len(groups), 'group')} and {counted(acl_count, 'ACL')}")
             print_verdict(verdict, WARNINGS)

@@ -34,18 +34,20 @@ def promote_topics(options: CheckOptions, *, force: bool) -> None:
             print_json({"topics": promoted, "forced": force, **as_json(verdict)})
             return
         print_verdict(verdict)
-        for one in promoted:
-            print(f"{one.topic} is promoted and writable ({counted(len(one.ends), 'partition')})")
+        for topic in promoted:
+            print(
+                f"{topic.topic} is promoted and writable ({counted(len(topic.ends), 'partition')})"
+            )
 
     try:
         promoted = with_admin(
             options.session, lambda admin: _promote(admin, options, verdicts.append, force=force)
         )
     except Conflict:
-        if any(one.blocking for one in verdicts):
+        if any(verdict.blocking for verdict in verdicts):
             show([])
         raise
-    show(sorted(promoted, key=lambda one: one.topic))
+    show(sorted(promoted, key=lambda topic: topic.topic))
 
 
 async def _promote(
@@ -56,9 +58,9 @@ async def _promote(
     force: bool,
 ) -> list[Promoted]:
     found = await mirrored_topics(admin.mirrors, options.selection)
-    topics = [one for own in found.values() for one in own]
+    topics = [topic for own in found.values() for topic in own]
     earlier = await promotion.promoted_earlier(admin.mirrors, options.selection)
-    names = [*(one.name for one in topics), *(one.topic for one in earlier)]
+    names = [*(topic.name for topic in topics), *(topic.topic for topic in earlier)]
     if unmatched := options.selection.unmatched(names):
         raise NotFound(
             f"no mirrored topic matches {unmatched[0]!r}: see `woodpecker mirror status`"
@@ -68,7 +70,9 @@ async def _promote(
         return earlier + await promotion.force(admin.mirrors, topics)
     promoted = await _promote_checked(admin, options, found, on_verdict) if found else []
     if earlier:
-        await _check_again(admin, options, [one.topic for one in earlier], min(found, default=""))
+        await _check_again(
+            admin, options, [topic.topic for topic in earlier], min(found, default="")
+        )
     return earlier + promoted
 
 
@@ -93,7 +97,7 @@ async def _promote_checked(
             raise Unavailable(f"{error}; if the source is gone for good, use --force") from error
         return await promotion.promote(
             link,
-            [one for own in found.values() for one in own],
+            [topic for own in found.values() for topic in own],
             options.selection,
             acls=acls,
             allowed=options.allowed,

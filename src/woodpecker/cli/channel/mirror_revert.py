@@ -86,7 +86,7 @@ def revert(
 
     async def work(admin: AdminClient) -> Plan:
         topics = await copied_topics(admin.mirrors, selection)
-        if unmatched := selection.unmatched([one.name for one in topics]):
+        if unmatched := selection.unmatched([topic.name for topic in topics]):
             raise NotFound(
                 f"no mirrored or promoted topic matches {unmatched[0]!r}: see `woodpecker channel list`"
             )
@@ -103,7 +103,9 @@ def revert(
     blocking = plan.verdict.blocking
     _print(session, plan, allowed, is_done=not (dry_run or blocking))
     if blocking:
-        keys = ", ".join(one.key for one in blocking[:3]) + (", ..." if blocking[3:] else "")
+        keys = ", ".join(finding.key for finding in blocking[:3]) + (
+            ", ..." if blocking[3:] else ""
+        )
         raise Conflict(
             f"nothing was reverted because of {counted(len(blocking), 'finding')}: {keys}"
         )
@@ -112,7 +114,7 @@ def revert(
 def _stored_source(topics: list[Channel], typed: str | None) -> str:
     from woodpecker.tools.mirror.revert import known_source
 
-    found = sorted({known.servers for one in topics if (known := known_source(one))})
+    found = sorted({known.servers for topic in topics if (known := known_source(topic))})
     if len(found) > 1 and not typed:
         raise InvalidRequest(
             f"these topics come from {' and '.join(found)}: revert them separately, or give --source if that is one cluster"
@@ -149,17 +151,17 @@ def _print(session: Session, plan: Plan, allowed: frozenset[str], *, is_done: bo
         return
     rows = [
         (
-            *(step.group, f"{one.topic}:{one.partition}", one.here, one.source),
-            one.wanted if step.action == RETURN else None,
+            *(step.group, f"{offset.topic}:{offset.partition}", offset.here, offset.source),
+            offset.wanted if step.action == RETURN else None,
         )
         for step in plan.groups
-        for one in step.offsets
+        for offset in step.offsets
     ]
     if rows:
         print_table(("group", "partition", "offset here", "in the source", "to return"), rows)
         print()
     print_verdict(verdict)
-    actions = [(f"topic {one.topic}", one.action) for one in plan.topics]
-    actions += [(f"group {one.group}", one.action) for one in plan.groups]
+    actions = [(f"topic {topic.topic}", topic.action) for topic in plan.topics]
+    actions += [(f"group {group.group}", group.action) for group in plan.groups]
     for name, action in () if verdict.blocking else actions:
         print(one_line(f"{name} {DONE[action] if is_done else PLANNED[action]}"))

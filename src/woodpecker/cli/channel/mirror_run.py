@@ -72,14 +72,16 @@ class MirrorRun:
             await link.mirrors.topics()
             remember(self.servers, self.file)
             return
-        if all(one.action == REFUSE for one in topics) and not await _is_reverting(link, topics):
+        if all(topic.action == REFUSE for topic in topics) and not await _is_reverting(
+            link, topics
+        ):
             raise InvalidRequest(
                 f"{counted(len(topics), 'topic')} cannot be mirrored (see --dry-run and --exclude); "
                 f"{topics[0].topic}: {topics[0].problem}"
             )
         for note in self._unmatched(topics):
             warn(note)
-        for name in sorted(set(self.gaps_in).difference(one.topic for one in topics)):
+        for name in sorted(set(self.gaps_in).difference(topic.topic for topic in topics)):
             warn(f"--allow gaps:{name} names none of the selected topics in the source")
         remember(self.servers, self.file)
         try:
@@ -88,7 +90,7 @@ class MirrorRun:
                     await acls.copy(_copied(topics))
         except WoodpeckerError as error:
             # A mirror that was running would only warn, and so does one that is restarted.
-            if all(one.action in (CREATE, REFUSE) for one in topics):
+            if all(topic.action in (CREATE, REFUSE) for topic in topics):
                 raise
             warn(f"still trying: {error}")
 
@@ -110,7 +112,7 @@ class MirrorRun:
 
     def _unmatched(self, topics: list[PlannedTopic]) -> list[str]:
         # This is no error, because such a topic may be created later.
-        patterns = self.selection.unmatched([one.topic for one in topics])
+        patterns = self.selection.unmatched([topic.topic for topic in topics])
         return [no_match(self.servers, patterns)] if patterns else []
 
     async def _report(self, copier: Copier, runtime: Runtime) -> None:
@@ -139,10 +141,10 @@ class MirrorRun:
 
 async def _is_reverting(link: Link, topics: list[PlannedTopic]) -> bool:
     """Return whether one of these topics is half reverted, of which the copier tells the user."""
-    names = {one.topic for one in topics}
-    here = [one for one in await link.mirrors.topics() if one.name in names]
+    names = {topic.topic for topic in topics}
+    here = [topic for topic in await link.mirrors.topics() if topic.name in names]
     return any(await in_pool(link.is_half_reverted, here, AT_ONCE))
 
 
 def _copied(topics: list[PlannedTopic]) -> list[str]:
-    return [one.topic for one in topics if one.action != PROMOTED and not one.problem]
+    return [topic.topic for topic in topics if topic.action != PROMOTED and not topic.problem]

@@ -63,8 +63,10 @@ async def open_link(
 ) -> AsyncIterator[Link]:
     """Join the service to a source, to which it connects when the first request is sent."""
     runtime = SystemRuntime()
-    addresses = [parse_address(one, "the source") for one in servers.split(",")]
-    async with Router(addresses, lambda stack, one: config.connect(stack, one, runtime)) as router:
+    addresses = [parse_address(server, "the source") for server in servers.split(",")]
+    async with Router(
+        addresses, lambda stack, address: config.connect(stack, address, runtime)
+    ) as router:
         user = "" if config.login is None else config.login.user
         yield Link(Source(servers, router, user, runtime), mirrors, runtime, keeps_modes)
 
@@ -89,7 +91,7 @@ async def open_acls(
 
     brokers, tls, logins = await way_to_kafka(session, kafka)
     async with Router(
-        brokers, lambda stack, one: connect(stack, one, logins, link.runtime, tls)
+        brokers, lambda stack, broker: connect(stack, broker, logins, link.runtime, tls)
     ) as target:
         yield AclCopier(link, target, warn, list_users)
 
@@ -123,7 +125,7 @@ def _note_of(servers: str) -> Path | None:
 
 def _addresses(text: str) -> list[str]:
     # Kafka's clients accept a listener's name before an address, and ignore it.
-    found = [one.rpartition("://")[2] for one in text.replace(",", " ").split()]
-    for one in found:
-        parse_address(one, "the source")
+    found = [server.rpartition("://")[2] for server in text.replace(",", " ").split()]
+    for address in found:
+        parse_address(address, "the source")
     return found

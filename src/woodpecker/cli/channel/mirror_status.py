@@ -51,7 +51,7 @@ def show_status(options: CheckOptions, *, is_named: bool, max_age_ms: int | None
     if max_age_ms is not None:
         # A misspelt name must not look like a healthy mirror.
         if is_named and (
-            unmatched := options.selection.unmatched([one.topic for one in found.topics])
+            unmatched := options.selection.unmatched([topic.topic for topic in found.topics])
         ):
             raise NotFound(f"no mirrored topic matches {unmatched[0]!r}")
         if problems := alarms(found.topics, SystemRuntime().now_us() // 1000, max_age_ms):
@@ -73,7 +73,7 @@ async def _ask(admin: AdminClient, options: CheckOptions, *, is_named: bool) -> 
                 ) as acls,
             ):
                 scope = Scope(
-                    mirrors=[one.name for one in own],
+                    mirrors=[channel.name for channel in own],
                     selection=options.selection if is_named else Selection(()),
                     acls=acls,
                     allowed=options.allowed,
@@ -98,10 +98,10 @@ def _print(found: _Found, verdict: Readiness) -> None:
         ("topic", "source", "state", "partitions", "lag", "last copied", "last complete", "ready"),
         [
             (
-                *(one.topic, one.source, one.state, one.partitions, one.lag),
-                *(time_text(one.copied_ms), time_text(one.complete_ms), _yes(one.is_ready)),
+                *(topic.topic, topic.source, topic.state, topic.partitions, topic.lag),
+                *(time_text(topic.copied_ms), time_text(topic.complete_ms), _yes(topic.is_ready)),
             )
-            for one in found.topics
+            for topic in found.topics
         ],
     )
     if found.groups:
@@ -109,18 +109,20 @@ def _print(found: _Found, verdict: Readiness) -> None:
         print_table(
             ("group", "state", "lag", "active in source"),
             [
-                (one.group, one.state, one.lag, _yes(one.is_active_in_source))
-                for one in found.groups
+                (group.group, group.state, group.lag, _yes(group.is_active_in_source))
+                for group in found.groups
             ],
         )
     # The check has not seen the topics whose source could not be asked.
-    checked = {name for one in verdict.findings for name in one.topics}
-    stopped = [one for one in found.topics if one.state == STOPPED and one.topic not in checked]
+    checked = {name for finding in verdict.findings for name in finding.topics}
+    stopped = [
+        topic for topic in found.topics if topic.state == STOPPED and topic.topic not in checked
+    ]
     if stopped or verdict.findings or verdict.remarks:
         print()
     print_verdict(verdict)
-    for one in stopped:
-        print(one_line(f"problem: {one.topic}: {one.problem}"))
+    for topic in stopped:
+        print(one_line(f"problem: {topic.topic}: {topic.problem}"))
 
 
 def _yes(is_true: bool) -> str:

@@ -92,7 +92,7 @@ def is_met(wanted: Compaction | bool | None, found: Compaction | None) -> bool:
     if wanted is None or isinstance(wanted, bool):
         return wanted in (None, found is not None)
     return found is not None and all(
-        one in (None, other) for one, other in zip(astuple(wanted), astuple(found), strict=True)
+        wish in (None, other) for wish, other in zip(astuple(wanted), astuple(found), strict=True)
     )
 
 

@@ -42,7 +42,7 @@ async def read_points(
     if info.partitions > 1:
         names = [partition_name(info.name, number) for number in range(1, info.partitions)]
         parts += (await admin.ask(Locate(names=names), what)).channels
-    points = [GetReadPoint(pchannel=one.pchannel, vcid=one.vcid) for one in parts]
+    points = [GetReadPoint(pchannel=partition.pchannel, vcid=partition.vcid) for partition in parts]
     asked = (admin.ask_owner(point.pchannel, point, what) for point in points)
     return parts, await asyncio.gather(*asked)
 
@@ -52,10 +52,10 @@ def print_sizes(session: Session, listed: Sequence[tuple[Channel, dict[str, Any]
 
     async def measure(admin: AdminClient) -> list[dict[str, Any] | None]:
         return await in_waves(
-            lambda one: _with_stored_bytes(admin, *one),
+            lambda pair: _with_stored_bytes(admin, *pair),
             listed,
             PARTITIONS_AT_ONCE,
-            lambda one: one[0].partitions,
+            lambda pair: pair[0].partitions,
         )
 
     channels = [facts for facts in with_admin(session, measure) if facts is not None]
@@ -89,7 +89,7 @@ async def _with_stored_bytes(
         _, points = await read_points(admin, info, f"size of channel {info.name!r}")
     except NotFound:
         return None
-    return {**facts, "stored_bytes": sum(one.stored_bytes for one in points)}
+    return {**facts, "stored_bytes": sum(point.stored_bytes for point in points)}
 
 
 async def _counted(
@@ -141,15 +141,19 @@ async def _count_offsets(
     """
     parts = [channel.partition(number) for number in range(channel.partitions)]
     try:
-        starts = await in_pool(lambda one: _first(one, "earliest"), parts, OFFSETS_AT_ONCE)
-        recent = await in_pool(lambda one: _first(one, since), parts, OFFSETS_AT_ONCE)
+        starts = await in_pool(
+            lambda partition: _first(partition, "earliest"), parts, OFFSETS_AT_ONCE
+        )
+        recent = await in_pool(lambda partition: _first(partition, since), parts, OFFSETS_AT_ONCE)
         # The ends are read last, so that none lies before a start.
         ends = await _ends(client, parts)
     except (WoodpeckerError, LookupError):
         return None
 
     def up_to_ends(firsts: list[int | None]) -> int:
-        return sum(end - one for one, end in zip(firsts, ends, strict=True) if one is not None)
+        return sum(
+            end - first for first, end in zip(firsts, ends, strict=True) if first is not None
+        )
 
     return up_to_ends(starts), up_to_ends(recent)
 
@@ -170,7 +174,7 @@ async def _ends(client: StreamingClient, parts: list[OpenChannel]) -> list[int]:
     from woodpecker.streaming.requests.groups import ListEnds
 
     ends: dict[int, int] = {}
-    for part in sorted(parts, key=lambda one: one.vcid):
+    for part in sorted(parts, key=lambda partition: partition.vcid):
         # One answer usually covers all partitions in that log.
         if part.vcid not in ends:
             request = ListEnds(pchannel=part.pchannel, after=part.vcid - 1)

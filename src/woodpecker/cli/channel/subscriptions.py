@@ -59,21 +59,28 @@ def list_subscriptions(
     async def work(client: StreamingClient) -> list[dict[str, Any]]:
         channel = await client.open_channel(name)
         states = await channel.subscriptions()
-        return list(await asyncio.gather(*(_facts(channel, each, count_for_s) for each in states)))
+        return list(
+            await asyncio.gather(*(_facts(channel, state, count_for_s) for state in states))
+        )
 
     found = with_streaming(session, work)
     if session.is_json:
         print_json(found)
         return
     head = ("subscription", "partition", "position", "lag", "size", "behind", "holder")
-    counts = (*_COUNTS, "workers") if any(one["queue"] for one in found) else ()
+    counts = (*_COUNTS, "workers") if any(subscription["queue"] for subscription in found) else ()
     rows = [
         (
-            *(one["cursor"], one["partition"], _position(one), *lag_texts(one["lag"])),
-            "(shared)" if one["queue"] else one["holder"],
-            *(getattr(one["queue"], count, "") for count in counts),
+            *(
+                subscription["cursor"],
+                subscription["partition"],
+                _position(subscription),
+                *lag_texts(subscription["lag"]),
+            ),
+            "(shared)" if subscription["queue"] else subscription["holder"],
+            *(getattr(subscription["queue"], count, "") for count in counts),
         )
-        for one in found
+        for subscription in found
     ]
     print_table((*head, *counts), rows)
 
@@ -95,8 +102,8 @@ def describe(
         channel = await client.open_channel(name)
         states = [state for state in await channel.subscriptions() if state.name == cursor]
         if states:
-            parts = await asyncio.gather(*(_facts(channel, each, count_for_s) for each in states))
-            lag = sum_of(lags) if all(lags := [one["lag"] for one in parts]) else None
+            parts = await asyncio.gather(*(_facts(channel, state, count_for_s) for state in states))
+            lag = sum_of(lags) if all(lags := [partition["lag"] for partition in parts]) else None
             if queues := [state.queue for state in states if state.queue is not None]:
                 return {**parts[0], "lag": lag, "queue": total_of(queues), "partitions": parts}
             return {**parts[0], "lag": lag, "partitions": parts}
@@ -116,10 +123,10 @@ def describe(
         {
             "subscription": cursor,
             "position": "\n".join(
-                (f"partition {one['partition']}: " if len(found["partitions"]) > 1 else "")
-                + f"acknowledged up to seq {_position(one)}"
-                + ("" if one["lag"] else ", and the next messages are trimmed")
-                for one in found["partitions"]
+                (f"partition {partition['partition']}: " if len(found["partitions"]) > 1 else "")
+                + f"acknowledged up to seq {_position(partition)}"
+                + ("" if partition["lag"] else ", and the next messages are trimmed")
+                for partition in found["partitions"]
             ),
             "lag": ", ".join(filter(None, (f"messages: {messages}", size, behind))),
             **(_queue_facts(found) if found["queue"] else {"holder": one_line(found["holder"])}),
@@ -290,10 +297,10 @@ def _queue_facts(found: dict[str, Any]) -> dict[str, object]:
     facts["workers"] = str(queue.workers)
     if len(found["partitions"]) > 1:
         facts["partitions"] = "\n".join(
-            f"{one['partition']}: "
-            + ", ".join(f"{getattr(one['queue'], count)} {count}" for count in _COUNTS)
-            for one in found["partitions"]
-            if one["queue"]
+            f"{partition['partition']}: "
+            + ", ".join(f"{getattr(partition['queue'], count)} {count}" for count in _COUNTS)
+            for partition in found["partitions"]
+            if partition["queue"]
         )
     return facts | _settings(queue)
 

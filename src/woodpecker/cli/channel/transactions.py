@@ -58,7 +58,15 @@ def list_transactions(
     if session.is_json:
         print_json(found)
         return
-    rows = [(one.transactional_id, one.state, _age(one), len(one.partitions)) for one in found]
+    rows = [
+        (
+            transaction.transactional_id,
+            transaction.state,
+            _age(transaction),
+            len(transaction.partitions),
+        )
+        for transaction in found
+    ]
     print_table(("id", "state", "age", "partitions"), rows)
 
 

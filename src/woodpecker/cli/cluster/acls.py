@@ -104,8 +104,8 @@ def remove(
     # Kafka's tools can store a name that ends in *, and a user whose name begins with "User:".
     as_literal = structs.replace(typed, name=name, is_prefix=False) if typed.is_prefix else typed
     readings = [as_literal] if literal else [typed, as_literal]
-    readings += [structs.replace(one, user=user) for one in readings]
-    acl = next((one for one in readings if one in stored), None)
+    readings += [structs.replace(reading, user=user) for reading in readings]
+    acl = next((reading for reading in readings if reading in stored), None)
     if acl is None:
         raise NotFound(f"there is no such ACL ({typed}); {_advice(typed, stored)}")
     change(ctx, lambda before: users.without_acls(before, {acl}), f"removed ACL: {acl}", waits=True)
@@ -114,10 +114,10 @@ def remove(
 def _advice(typed: Acl, stored: Iterable[Acl]) -> str:
     """Name the ACLs that differ only in their effect, their host or the way they match."""
     similar = [
-        f"`woodpecker acl remove {one.arguments}`"
-        for one in stored
-        if (one.user, one.operation, one.resource) == (typed.user, typed.operation, typed.resource)
-        and one.name.rstrip("*") == typed.name.rstrip("*")
+        f"`woodpecker acl remove {acl.arguments}`"
+        for acl in stored
+        if (acl.user, acl.operation, acl.resource) == (typed.user, typed.operation, typed.resource)
+        and acl.name.rstrip("*") == typed.name.rstrip("*")
     ]
     if not similar:
         return "`woodpecker acl list` shows them"

@@ -71,7 +71,7 @@ def status(ctx: typer.Context) -> None:
     if session.is_json:
         print_json(asdict(state))
         return
-    serving = sum(each.state == "assigned" for each in state.pchannels)
+    serving = sum(pchannel.state == "assigned" for pchannel in state.pchannels)
     print_facts(
         {
             "coordinator": f"{state.coordinator}, epoch {state.epoch}",
@@ -88,7 +88,7 @@ def status(ctx: typer.Context) -> None:
             for n in state.nodes
         ],
     )  # fmt: skip
-    waiting = [each for each in state.pchannels if each.waits_for or each.reason]
+    waiting = [pchannel for pchannel in state.pchannels if pchannel.waits_for or pchannel.reason]
     if waiting:
         print()
         _print_assignments(waiting)
@@ -99,7 +99,7 @@ def list_assignments(ctx: typer.Context) -> None:
     session: Session = ctx.obj
     state = with_admin(session, cluster_state)
     if session.is_json:
-        print_json([asdict(each) for each in state.pchannels])
+        print_json([asdict(pchannel) for pchannel in state.pchannels])
     else:
         _print_assignments(state.pchannels)
 
@@ -107,7 +107,7 @@ def list_assignments(ctx: typer.Context) -> None:
 def _print_assignments(pchannels: Any) -> None:  # noqa: ANN401  a list of PchannelInfo
     print_table(
         ("pchannel", "log", "term", "state", "node", "serves", "channels", "rate", "lag ms", "why"),
-        [_row(each) for each in pchannels],
+        [_row(pchannel) for pchannel in pchannels],
     )
 
 

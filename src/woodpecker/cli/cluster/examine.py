@@ -121,12 +121,12 @@ async def _examine_issuer(session: Session, found: Findings) -> None:
     settings = issuer_settings.configured(lambda name: session.config[f"streaming.{name}"])
     if not settings:
         return
-    for one in verifier.TokenVerifier(settings, SystemRuntime()).issuers.values():
-        check = f"oauth issuer {one.issuer.label}".strip()
-        if trouble := await one.refresh():
+    for issuer in verifier.TokenVerifier(settings, SystemRuntime()).issuers.values():
+        check = f"oauth issuer {issuer.issuer.label}".strip()
+        if trouble := await issuer.refresh():
             found.add(check, ok=None, detail=f"its keys cannot be fetched: {trouble}")
         else:
-            text = f"{one.issuer.name} publishes {counted(len(one.keys), 'signing key')}"
+            text = f"{issuer.issuer.name} publishes {counted(len(issuer.keys), 'signing key')}"
             found.add(check, ok=True, detail=text)
 
 

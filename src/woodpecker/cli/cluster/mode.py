@@ -79,7 +79,7 @@ def mode(
             if also_pinned and wanted is Mode.OBJECT:
                 # In a directory the others get mode file, which these logs have no need of.
                 by_pin[Kind.OBJECT] = Kind.OBJECT
-            if kept := sum(one.mode not in by_pin for one in cluster.pchannels):
+            if kept := sum(pchannel.mode not in by_pin for pchannel in cluster.pchannels):
                 warn(f"channels that were created with a mode keep it, in {counted(kept, 'log')}")
         try:
             if Kind.QUORUM in by_pin.values():
@@ -110,7 +110,7 @@ async def _outcome(session: Session, client: Client, wanted: Mode) -> tuple[str,
 
 def _pins(client: Client, cluster: Cluster) -> dict[str, Kind]:
     """The pins whose modes this store can have. Raises: InvalidRequest: there are none."""
-    kinds = {one.mode: Kind(one.mode) for one in cluster.pchannels if one.mode}
+    kinds = {pchannel.mode: Kind(pchannel.mode) for pchannel in cluster.pchannels if pchannel.mode}
     if not kinds:
         raise InvalidRequest("no channel was created with a mode: give object or quorum")
     try:
@@ -164,13 +164,13 @@ async def release_empty_logs(
     """
     from woodpecker.streaming.core.channels.modes import RESUME
 
-    if not all(one.mode for one in logs):
+    if not all(log.mode for log in logs):
         return False
     state = (await take(session, client)).state
-    statuses = {one.pchannel: one.status for one in state.pchannels} if state else {}
-    if not all((status := statuses.get(one.name)) and not status.vchannels for one in logs):
+    statuses = {pchannel.pchannel: pchannel.status for pchannel in state.pchannels} if state else {}
+    if not all((status := statuses.get(log.name)) and not status.vchannels for log in logs):
         return False
-    await _switch(session, client, logs, {one.mode: _kind(client, Mode.OBJECT) for one in logs})
+    await _switch(session, client, logs, {log.mode: _kind(client, Mode.OBJECT) for log in logs})
     warn(
         f"the journals are no longer used by {counted(len(logs), 'log')} without channels. Before "
         f"a channel can have mode quorum again, run `{RESUME}`"
@@ -193,7 +193,7 @@ async def _switch(
     session: Session, client: Client, logs: Sequence[PchannelRecord], by_pin: Mapping[str, Kind]
 ) -> None:
     """Give each log the mode for its pin, if there is one. Raises: as ``_roll``."""
-    kinds = {one: by_pin[one.mode] for one in logs if one.mode in by_pin}
+    kinds = {pchannel: by_pin[pchannel.mode] for pchannel in logs if pchannel.mode in by_pin}
     changes, has_trail = Counter[tuple[Kind, Kind]](), await is_audited(session, client)
     try:
         for record, kind in kinds.items():
@@ -223,8 +223,9 @@ async def _roll(session: Session, client: Client, kinds: Mapping[PchannelRecord,
         while True:
             left = [
                 log
-                for log, one in (await manifests_of(client, list(by_log))).items()
-                if one.open_segment is not None and one.open_segment.kind is not wanted[log]
+                for log, manifest in (await manifests_of(client, list(by_log))).items()
+                if manifest.open_segment is not None
+                and manifest.open_segment.kind is not wanted[log]
             ]
             if not left:
                 modes = " or ".join(sorted(set(wanted.values())))

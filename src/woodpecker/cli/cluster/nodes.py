@@ -77,7 +77,9 @@ class Nodes:
         if role is not None:
             return (role,)
         has_logs = await self.records.load(node) is not None
-        streams = [each for each in await stream_nodes.records(self.client) if each.node == node]
+        streams = [
+            record for record in await stream_nodes.records(self.client) if record.node == node
+        ]
         if not (has_logs or streams):
             raise NotFound(
                 f"no node {node!r} has ever registered, or it has left and is already forgotten: "
@@ -119,7 +121,7 @@ def list_nodes(
         # Members first: loading gRPC holds up the loop.
         members = await stream_nodes.facts(session, nodes.client, streaming)
         journals = await asyncio.gather(
-            *(journal_nodes.facts(each, nodes.cluster) for each in shown)
+            *(journal_nodes.facts(record, nodes.cluster) for record in shown)
         )
         return [*journals, *members]
 
@@ -240,7 +242,7 @@ def _is_member(session: Session, node: str) -> bool:
     async def work(nodes: Nodes) -> bool:
         streams = await stream_nodes.records(nodes.client)
         has_journal = await nodes.records.load(node) is not None
-        return has_journal and any(each.node == node and each.host for each in streams)
+        return has_journal and any(record.node == node and record.host for record in streams)
 
     return _with_nodes(session, work, reads=True)
 
@@ -250,8 +252,8 @@ def cancel_drain(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> Non
     session: Session = ctx.obj
 
     async def work(nodes: Nodes) -> str:
-        for each in await nodes.roles_of(node, role):
-            if each is Role.STREAMING:
+        for held_role in await nodes.roles_of(node, role):
+            if held_role is Role.STREAMING:
                 await stream_nodes.drain(session, nodes.client, node, on=False, wait=False)
             else:
                 await nodes.records.cancel_drain(node)
@@ -272,8 +274,8 @@ def forget(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
 
     async def work(nodes: Nodes) -> None:
         try:
-            for each in await nodes.roles_of(node, role):
-                if each is Role.STREAMING:
+            for held_role in await nodes.roles_of(node, role):
+                if held_role is Role.STREAMING:
                     await stream_nodes.forget(session, nodes.client, node)
                 else:
                     await nodes.records.forget(node)
@@ -330,11 +332,15 @@ async def _check_last_journals(nodes: Nodes, node: str) -> None:
         return
     pchannels = await stream_nodes.pchannels(nodes.client)
     catalog = nodes.client.environment.catalog
-    manifests = await asyncio.gather(*(catalog.read(each.log) for each in pchannels))
+    manifests = await asyncio.gather(*(catalog.read(pchannel.log) for pchannel in pchannels))
     needing = [manifest.name for manifest in manifests if manifest.options.mode is Kind.QUORUM]
-    logs = [each for each in pchannels if each.log in needing]
+    logs = [pchannel for pchannel in pchannels if pchannel.log in needing]
     if logs and not await release_empty_logs(nodes.session, nodes.client, logs):
-        flag = " --all" if any(each.mode and each.log in needing for each in pchannels) else ""
+        flag = (
+            " --all"
+            if any(pchannel.mode and pchannel.log in needing for pchannel in pchannels)
+            else ""
+        )
         raise InvalidRequest(
             f"node {node} keeps one of the last {counted(len(others) + 1, 'journal')}, and {COPIES} are "
             f"needed by {counted(len(needing), 'log')}, such as {needing[0]}: run `woodpecker "

@@ -122,12 +122,12 @@ def _modes(text: str) -> tuple[str, ...] | None:
 
     if text in ("all", UNLIMITED):
         return None
-    given = {one.strip().lower() for one in text.split(",")}
+    given = {part.strip().lower() for part in text.split(",")}
     if given != {"none"} and not given.issubset(MODES):
         raise InvalidRequest(
             f"--modes {text!r}: give some of {CHOICES}, with commas, or none or all"
         )
-    return tuple(one for one in MODES if one in given)
+    return tuple(mode for mode in MODES if mode in given)
 
 
 def remove(ctx: typer.Context, names: Names) -> None:

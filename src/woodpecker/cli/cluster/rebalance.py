@@ -87,13 +87,20 @@ def plan_lines(plan: RebalancePlan) -> list[str]:
     """Describe a plan and its consequences."""
     head = ["process", "partitions", "afterwards", "MB/s", "afterwards"]
     rows = [
-        [one.node, one.before, one.after, *map(_mb_s, (one.before_bytes_s, one.after_bytes_s))]
-        for one in plan.processes
+        [
+            process.node,
+            process.before,
+            process.after,
+            *map(_mb_s, (process.before_bytes_s, process.after_bytes_s)),
+        ]
+        for process in plan.processes
     ]
-    if any(one.before_request_us for one in plan.processes):
+    if any(process.before_request_us for process in plan.processes):
         head += ["cores for requests", "afterwards"]
-        for row, one in zip(rows, plan.processes, strict=True):
-            row += [f"{us / 1e6:.2f}" for us in (one.before_request_us, one.after_request_us)]
+        for row, process in zip(rows, plan.processes, strict=True):
+            row += [
+                f"{us / 1e6:.2f}" for us in (process.before_request_us, process.after_request_us)
+            ]
     lines = list(table_lines(head, rows, None))
     if plan.hot_partitions:
         lines += ["", *map(str, plan.hot_partitions)]

@@ -175,7 +175,7 @@ async def manifests_of(client: Client, logs: Sequence[str]) -> dict[str, Manifes
             return None
 
     found = await in_pool(read, logs, MANIFESTS_AT_ONCE)
-    return {one.name: one for one in found if one is not None}
+    return {manifest.name: manifest for manifest in found if manifest is not None}
 
 
 async def _reach_journals(
@@ -194,7 +194,9 @@ async def _reach_journals(
         return record, *await deadline.run(JOURNALS, reaching, guess)
 
     found = [stored.record for stored in await NodeRecords(env.catalog.store, env.runtime).all()]
-    return await together(reach, [one for one in found if one.state is not NodeState.FORGOTTEN])
+    return await together(
+        reach, [journal for journal in found if journal.state is not NodeState.FORGOTTEN]
+    )
 
 
 def _cluster(
@@ -203,7 +205,7 @@ def _cluster(
     journals: Sequence[tuple[JournalRecord, bool, str]],
     pchannels: Sequence[PchannelRecord],
 ) -> Cluster:
-    of_members = {one["node"]: one["refusal"] for one in service.members}
+    of_members = {member["node"]: member["refusal"] for member in service.members}
     now_ms = client.environment.runtime.now_us() // 1000
     answering, refusals = set(), {}
     for record, answers, refusal in journals:
@@ -240,7 +242,7 @@ async def _ask_service(
         return await deadline.run(PORTS, probing, ())
 
     async def ask_all(members: Sequence[dict[str, Any]]) -> _Service:
-        running = {one["node"]: one["address"] for one in members if one["answers"]}
+        running = {member["node"]: member["address"] for member in members if member["answers"]}
         (state, of_mirrors), ports = await both(
             _ask_leader(client, list(running.values()), access, deadline), probe(running)
         )

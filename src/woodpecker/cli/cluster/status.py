@@ -70,14 +70,14 @@ def log_parts(
     from woodpecker.streaming.core.cluster.mixture import parts_of
     from woodpecker.streaming.requests import PchannelInfo
 
-    kinds = {name: kind_written(one) for name, one in manifests.items()}
-    statuses = {one.pchannel: one.status for one in state.pchannels} if state else {}
+    kinds = {name: kind_written(manifest) for name, manifest in manifests.items()}
+    statuses = {pchannel.pchannel: pchannel.status for pchannel in state.pchannels} if state else {}
     infos = [
         PchannelInfo(
-            pchannel=one.name, log=one.log, term=one.term, state=one.state, node="",
-            status=statuses.get(one.name), mode=one.mode,
+            pchannel=pchannel.name, log=pchannel.log, term=pchannel.term, state=pchannel.state,
+            node="", status=statuses.get(pchannel.name), mode=pchannel.mode,
         )
-        for one in cluster.pchannels
+        for pchannel in cluster.pchannels
     ]  # fmt: skip
     return parts_of(infos, kinds)
 
@@ -125,7 +125,7 @@ def _refusing(cluster: Cluster) -> list[Need]:
     from woodpecker.server.findings.attention import NOTICE
     from woodpecker.server.findings.need import Need
 
-    members = {one["node"]: one["refusal"] for one in cluster.members if one["refusal"]}
+    members = {member["node"]: member["refusal"] for member in cluster.members if member["refusal"]}
     return [
         Need(
             level=NOTICE,
@@ -211,10 +211,10 @@ def _of_space(state: ClusterState | None) -> dict[str, Any]:
     from woodpecker.streaming.core.cluster.disks import disks_of
 
     pchannels = state.pchannels if state else ()
-    statuses = [one.status for one in pchannels if one.status]
+    statuses = [pchannel.status for pchannel in pchannels if pchannel.status]
     return {
-        "archive_bytes": sum(one.archive_bytes for one in statuses),
-        "archive_backlog_bytes": sum(one.archive_backlog_bytes for one in statuses),
+        "archive_bytes": sum(log.archive_bytes for log in statuses),
+        "archive_backlog_bytes": sum(log.archive_backlog_bytes for log in statuses),
         "disks": [asdict(disk) for disk in disks_of(pchannels)],
     }
 
@@ -269,24 +269,24 @@ def _lines(found: dict[str, Any]) -> list[str]:
     lines += _rebalance_lines(found["last_rebalance"])
     rows = [
         (
-            each["name"], each["address"], each["zone"], _does(each, is_stopped=is_stopped),
-            "" if each["pchannels"] is None else each["pchannels"], each["journal"] or "none",
+            member["name"], member["address"], member["zone"], _does(member, is_stopped=is_stopped),
+            "" if member["pchannels"] is None else member["pchannels"], member["journal"] or "none",
         )
-        for each in members
+        for member in members
     ]  # fmt: skip
     lines += [
         "",
         *table_lines(("member", "address", "zone", "state", "logs", "journal"), rows, None),
     ]
-    lines += [f"journal {each['name']} at {each['address']}" for each in found["journals"]]
+    lines += [f"journal {journal['name']} at {journal['address']}" for journal in found["journals"]]
     return lines + need_lines(found["needs"])
 
 
 def members_text(members: Sequence[dict[str, Any]]) -> str:
     """Say how many members there are, and how many of them are up."""
-    names = {member_of(each["name"]) for each in members}
+    names = {member_of(member["name"]) for member in members}
     count = counted(len(names), "member")
-    up = {member_of(each["name"]) for each in members if each["answers"] or each["refusal"]}
+    up = {member_of(member["name"]) for member in members if member["answers"] or member["refusal"]}
     if up != names:
         return f"{len(up)} of {count} up"
     return f"{count} with {len(members)} workers" if len(members) > len(names) else count

@@ -37,7 +37,7 @@ async def records(client: Client) -> list[NodeRecord]:
 
     env = client.environment
     found = await StreamRecords(env.catalog.store, env.runtime).all(NODES, ends_early=True)
-    known = {name: each.record for name, each in found.items() if not each.record.is_forgotten}
+    known = {name: node.record for name, node in found.items() if not node.record.is_forgotten}
     return [following_member(record, known) for record in known.values()]
 
 
@@ -55,7 +55,7 @@ async def was_broker(client: Client, node: str) -> bool:
 
     env = client.environment
     known = (await StreamRecords(env.catalog.store, env.runtime).load(KAFKA_BROKERS)).record
-    return known is not None and any(one.node == node for one in known.brokers)
+    return known is not None and any(broker.node == node for broker in known.brokers)
 
 
 async def pchannels(client: Client) -> list[PchannelRecord]:
@@ -79,7 +79,7 @@ async def facts(session: Session, client: Client, found: list[NodeRecord]) -> li
         known = await asyncio.gather(*(facts_of(record, dialer) for record in found))
         if dialer is None:
             return known
-        answering = [each["address"] for each in known if each["answers"]]
+        answering = [member["address"] for member in known if member["answers"]]
         others = await of_other_stores(dialer, client.environment.catalog.store, answering)
         return await without_strangers(found, known, others)
 
@@ -89,8 +89,8 @@ async def without_strangers(
 ) -> list[dict[str, Any]]:
     """Call those gone that have another store. In a copy, the original's members may answer."""
     return [
-        await facts_of(replace(record, is_up=False), None) if record.address in others else each
-        for record, each in zip(found, known, strict=True)
+        await facts_of(replace(record, is_up=False), None) if record.address in others else answer
+        for record, answer in zip(found, known, strict=True)
     ]
 
 
@@ -129,7 +129,9 @@ async def facts_of(record: NodeRecord, dialer: GrpcDialer | None) -> dict[str, A
         "zone": record.zone,
         "incarnation": record.incarnation,
         "version": record.version,
-        "pchannels": None if status is None else [asdict(each) for each in status.pchannels],
+        "pchannels": None
+        if status is None
+        else [asdict(pchannel) for pchannel in status.pchannels],
         "memory_bytes": None if status is None else status.memory_bytes,
     }
 
@@ -138,7 +140,7 @@ def held(pchannels: list[dict[str, Any]]) -> int:
     """How many it has: it also tells of pchannels that it has given up."""
     from woodpecker.streaming.core.cluster.assignment import HOLDING
 
-    return sum(each["state"] in HOLDING for each in pchannels)
+    return sum(pchannel["state"] in HOLDING for pchannel in pchannels)
 
 
 async def _status(record: NodeRecord, dialer: GrpcDialer) -> tuple[NodeStatus | None, str]:

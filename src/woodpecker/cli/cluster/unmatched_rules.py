@@ -48,7 +48,7 @@ def own_prefixes(session: Session) -> set[str] | None:
         named = named_issuers(setting("streaming.oauth_issuers"))
     except InvalidRequest:
         return None
-    claims = {label: one["groups_claim"] for label, one in named.items()}
+    claims = {label: table["groups_claim"] for label, table in named.items()}
     if setting("streaming.oauth_issuer"):
         claims[""] = setting("streaming.oauth_groups_claim") or ""
     return set(token_prefixes(claims)) or None

@@ -76,7 +76,7 @@ async def _raise_level(
     from woodpecker.streaming.metadata.store import StreamRecords
 
     env = client.environment
-    journals = [each.record for each in await NodeRecords(env.catalog.store, env.runtime).all()]
+    journals = [node.record for node in await NodeRecords(env.catalog.store, env.runtime).all()]
     old = [record.node for record in journals if record.is_up and not record.beat_ms]
     if old:
         raise InvalidRequest(
@@ -152,6 +152,6 @@ async def _activate(admin: AdminClient, inactive: Settings) -> Settings:
 
 def _listed(settings: Settings) -> list[str]:
     return [
-        one_line(f"  {topic}: " + " ".join(f"{name}={value}" for name, value in each.items()))
-        for topic, each in settings.items()
+        one_line(f"  {topic}: " + " ".join(f"{name}={value}" for name, value in values.items()))
+        for topic, values in settings.items()
     ]

@@ -132,7 +132,7 @@ def add(
 
 
 def _warn_of_other_salt(user: User) -> None:
-    if any(one.salt != user.salt for one in user.passwords):
+    if any(stored.salt != user.salt for stored in user.passwords):
         typer.echo(
             "this key does not work with SCRAM, because Kafka's tools have set a password for the "
             f"user: to use both, set it again with `woodpecker user password {shlex.quote(user.name)}`",
@@ -222,7 +222,7 @@ def list_users(ctx: typer.Context) -> None:
             ),
             user.certificate,
             ", ".join(f"{grant.right} {grant.names}" for grant in user.grants),
-            ", ".join(one.mechanism for one in user.passwords),
+            ", ".join(stored.mechanism for stored in user.passwords),
             str(acls[user.name] + acls["*"] or ""),
         )
         for user in rules.users.values()
@@ -248,7 +248,7 @@ def list_groups(ctx: typer.Context) -> None:
         )
         return
     rows = [
-        (name, ", ".join(f"{one.right} {one.names}" for one in grants), str(acls[name] or ""))
+        (name, ", ".join(f"{held.right} {held.names}" for held in grants), str(acls[name] or ""))
         for name, grants in groups.items()
     ]
     print_table(("group", "grants", "acls"), rows)
@@ -272,7 +272,8 @@ def _facts(user: User) -> dict[str, object]:
         "certificate": user.certificate or None,
         "grants": _grant_facts(user.grants),
         "passwords": [
-            {"mechanism": one.mechanism, "iterations": one.iterations} for one in user.passwords
+            {"mechanism": stored.mechanism, "iterations": stored.iterations}
+            for stored in user.passwords
         ],
     }
 
@@ -350,7 +351,7 @@ def _grants(right: str, names: Sequence[str] | None) -> list[Grant]:
 
     if not names and right != Right.OPERATE:
         raise InvalidRequest(f"{right}: name the channels, or give '*' for all of them")
-    return [make_grant(right, each) for each in names or ["*"]]
+    return [make_grant(right, name) for name in names or ["*"]]
 
 
 def _said(name: str, may: str, grants: Sequence[Grant]) -> str:

@@ -146,7 +146,7 @@ class Command(TyperCommand):
 
     def _check_opposites(self, args: Sequence[str]) -> None:
         """The parser silently keeps the last of ``--x`` and ``--no-x``. Raises: InvalidRequest."""
-        words = set(takewhile(lambda each: each != "--", args))
+        words = set(takewhile(lambda arg: arg != "--", args))
         for parameter in self.params:
             both = [*parameter.opts[:1], *parameter.secondary_opts[:1]]
             if both[0] in _NEVER_BOTH and len(words.intersection(both)) == 2:
@@ -156,7 +156,7 @@ class Command(TyperCommand):
         """The parser silently keeps the last value of an option that takes only one."""
         pairs: list[tuple[str, str]] = []
         words = iter(args)
-        for word in takewhile(lambda each: each != "--", words):
+        for word in takewhile(lambda arg: arg != "--", words):
             name, equals, value = word.partition("=")
             if name in with_value:
                 pairs.append((name, value if equals else next(words, "")))

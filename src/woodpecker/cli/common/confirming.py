@@ -19,7 +19,7 @@ Yes = Annotated[
 def can_ask() -> bool:
     """Whether somebody would see a question and could answer it."""
     # A script that captures stderr would wait for an answer to a question that nobody sees.
-    return all(one and one.isatty() for one in (sys.stdin, sys.stderr))
+    return all(stream and stream.isatty() for stream in (sys.stdin, sys.stderr))
 
 
 def confirm(action: str, *, yes: bool) -> None:

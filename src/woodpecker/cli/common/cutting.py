@@ -53,7 +53,7 @@ def cut_texts(texts: Sequence[bytes], form: Format, entry_bytes: int) -> Entries
     match form:
         case Format.RAW:
             starts = ((text, range(0, len(text) or 1, entry_bytes)) for text in texts)
-            return [text[at : at + entry_bytes] for text, each in starts for at in each]
+            return [text[at : at + entry_bytes] for text, offsets in starts for at in offsets]
         case Format.LINES:
             return texts
         case Format.JSONL:

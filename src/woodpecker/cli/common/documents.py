@@ -144,9 +144,9 @@ class Documents:
         self._pending[:] = b"" if is_end else lines.pop()
         first, self._line = self._line, self._line + len(lines)
         return [
-            Document(each, at)
+            Document(stripped, at)
             for at, line in enumerate(lines, first)
-            if (each := line.removeprefix(BOM_UTF8).strip())
+            if (stripped := line.removeprefix(BOM_UTF8).strip())
         ]
 
 
@@ -155,7 +155,9 @@ def documents_in(texts: Iterable[bytes]) -> list[Document]:
     found = []
     for number, text in enumerate(texts, 1):
         documents = Documents()
-        found += [Document(each.data, number) for each in documents.cut(text) + documents.rest()]
+        found += [
+            Document(document.data, number) for document in documents.cut(text) + documents.rest()
+        ]
     return found
 
 

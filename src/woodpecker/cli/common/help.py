@@ -28,8 +28,8 @@ def help_text(ctx: Any, commands: Sections) -> str:  # noqa: ANN401  click's or 
     """Return the help of the context's command. ``commands`` lists its subcommands by heading."""
     width = min(max(shutil.get_terminal_size().columns, NARROWEST), WIDEST) - 1
     command = ctx.command
-    parameters = [each for each in command.get_params(ctx) if not getattr(each, "hidden", False)]
-    arguments = [each for each in parameters if each.param_type_name == "argument"]
+    parameters = [param for param in command.get_params(ctx) if not getattr(param, "hidden", False)]
+    arguments = [parameter for parameter in parameters if parameter.param_type_name == "argument"]
     usage = [ctx.command_path, "[OPTIONS]", *map(_argument_usage, arguments)]
     if commands:
         usage.append("COMMAND [ARGS]...")
@@ -117,9 +117,9 @@ def _row(term: str, text: str, indent: int, width: int) -> list[str]:
 def _paragraphs(text: str | None, width: int) -> list[str]:
     """Wrap each paragraph. An indented paragraph is an example, and keeps its lines."""
     return [
-        each if each.startswith(" ") else "\n".join(_wrapped(each, width))
-        for each in re.split(r"\n\n+", inspect.cleandoc(text or "").replace("``", "`"))
-        if each
+        paragraph if paragraph.startswith(" ") else "\n".join(_wrapped(paragraph, width))
+        for paragraph in re.split(r"\n\n+", inspect.cleandoc(text or "").replace("``", "`"))
+        if paragraph
     ]
 
 

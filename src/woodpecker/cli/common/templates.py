@@ -36,12 +36,14 @@ def templated(text: str, fields: Mapping[str, Callable[[T], bytes]]) -> Callable
         elif letter in fields:
             parts.append(fields[letter])
         else:
-            known = ", ".join(f"%{one}" for one in fields)
+            known = ", ".join(f"%{field}" for field in fields)
             raise InvalidRequest(
                 f"--template: %{letter} is not a placeholder of this command; use {known}, %%"
             )
     parts.append(text[end:].encode(errors="surrogateescape") + b"\n")
-    return lambda one: b"".join(part if isinstance(part, bytes) else part(one) for part in parts)
+    return lambda subject: b"".join(
+        part if isinstance(part, bytes) else part(subject) for part in parts
+    )
 
 
 def time_bytes(time_us: int) -> bytes:

@@ -12,7 +12,7 @@ import typer
 
 # typer carries click within itself since 0.26, and uses the one installed before
 UsageError: type[Exception] = next(
-    each for each in typer.BadParameter.__mro__ if each.__name__ == "UsageError"
+    base for base in typer.BadParameter.__mro__ if base.__name__ == "UsageError"
 )
 _COMMAND = re.compile(r"No such command '([^']*)'")
 # What other tools call our options.

@@ -211,7 +211,7 @@ def _measure_fleet(run: Run, other_loads: list[str]) -> None:
         program=programs[client],
         is_quorum=flags["quorum"],
         has_peer=flags["peer"],
-        checkouts=[Path(one) for one in flags["checkout"] or ()] or [None],
+        checkouts=[Path(checkout) for checkout in flags["checkout"] or ()] or [None],
         up_flags=flags["up_flag"] or (),
     )
     work = partial(bench.run, say=print_progress, plan=plan)

@@ -70,7 +70,7 @@ def kafka(
     from woodpecker.testing.kafka import KafkaBroker
 
     session: Session = ctx.obj
-    wanted = [_topic(one) for one in topics or ()]
+    wanted = [_topic(topic) for topic in topics or ()]
     logging.basicConfig(format="woodpecker: %(message)s")
     config, passwords = _pairs("--set", settings), _pairs("--user", users)
     with KafkaBroker(port=port, config=config, users=passwords) as broker:
@@ -135,10 +135,10 @@ def _check(broker: KafkaBroker, end_command: Callable[[], None]) -> None:
 
 
 def _pairs(flag: str, given: Sequence[str] | None) -> dict[str, str]:
-    for one in given or ():
-        if "=" not in one:
-            raise InvalidRequest(f"{flag} {one!r}: give a name, = and a value")
-    return dict(one.split("=", 1) for one in given or ())
+    for pair in given or ():
+        if "=" not in pair:
+            raise InvalidRequest(f"{flag} {pair!r}: give a name, = and a value")
+    return dict(pair.split("=", 1) for pair in given or ())
 
 
 def _topic(text: str) -> tuple[str, int | None]:

@@ -60,21 +60,21 @@ def refuse_without_place(flags: dict[str, object], directory: str) -> None:
             )
 
 
-def facts(one: Finished, damaged: Container[str]) -> dict[str, Any]:
+def facts(backup: Finished, damaged: Container[str]) -> dict[str, Any]:
     """Describe a backup for JSON, given the names of those that are known to be damaged."""
     return {
-        "name": one.name,
-        "store": one.source,
-        "store_id": one.store_id,
-        "started_at_ms": one.started_ms,
-        "finished_at_ms": one.finished_ms,
-        "logs": one.logs,
-        "bytes": one.bytes,
-        "sent_bytes": one.sent_bytes,
-        "caveat": one.caveat,
-        "history": one.history,
-        "verdict": str(verdict_of(one, damaged)),
-        "lacks": one.lacks,
+        "name": backup.name,
+        "store": backup.source,
+        "store_id": backup.store_id,
+        "started_at_ms": backup.started_ms,
+        "finished_at_ms": backup.finished_ms,
+        "logs": backup.logs,
+        "bytes": backup.bytes,
+        "sent_bytes": backup.sent_bytes,
+        "caveat": backup.caveat,
+        "history": backup.history,
+        "verdict": str(verdict_of(backup, damaged)),
+        "lacks": backup.lacks,
     }
 
 

@@ -146,20 +146,21 @@ def list_backups(ctx: typer.Context, url: Url) -> None:
 
     catalog, damaged = with_place(url, work)
     if session.is_json:
-        print_json([facts(one, damaged) for one in catalog.finished])
+        print_json([facts(finished, damaged) for finished in catalog.finished])
         return
-    stores = list(dict.fromkeys(one.store for one in catalog.finished))
+    stores = list(dict.fromkeys(finished.store for finished in catalog.finished))
     rows = [
         (
-            one.name, time_text(one.started_ms), _store_text(one, stores), one.logs,
-            bytes_text(one.bytes), bytes_text(one.sent_bytes), verdict_of(one, damaged),
+            finished.name, time_text(finished.started_ms), _store_text(finished, stores),
+            finished.logs, bytes_text(finished.bytes), bytes_text(finished.sent_bytes),
+            verdict_of(finished, damaged),
         )
-        for one in catalog.finished
+        for finished in catalog.finished
     ]  # fmt: skip
     print_table(("name", "started", "store", "logs", "size", "sent", "verdict"), rows)
-    for one in catalog.finished:
-        for text in dict.fromkeys(filter(None, (*one.lacks, one.caveat))):
-            print(f"{one.name}: {text}")
+    for finished in catalog.finished:
+        for text in dict.fromkeys(filter(None, (*finished.lacks, finished.caveat))):
+            print(f"{finished.name}: {text}")
     for running in catalog.running:
         print(
             f"{running.name} is not finished: its last heartbeat was at {time_text(running.renewed_ms)}"
@@ -168,7 +169,7 @@ def list_backups(ctx: typer.Context, url: Url) -> None:
 
 def _store_text(backup: Finished, stores: Sequence[tuple[str, str, str]]) -> str:
     """Name a backup's store, and number the stores that have had the same URL."""
-    namesakes = [one for one in stores if one[1] == backup.source]
+    namesakes = [store for store in stores if store[1] == backup.source]
     number = f" (store {namesakes.index(backup.store) + 1})" if len(namesakes) > 1 else ""
     return (backup.source or "unknown") + number
 
@@ -188,7 +189,8 @@ def verify(
     with ProgressBar(None, sys.stderr) as progress:
         found: Verified = with_place(url, lambda place: backups.verify(place, name, progress))
     lines = [
-        f"{one.problem}; needed by {', '.join(one.backups) or 'no backup'}" for one in found.damage
+        f"{damage.problem}; needed by {', '.join(damage.backups) or 'no backup'}"
+        for damage in found.damage
     ]
     lines += [
         f"{name} is incomplete: `woodpecker backups list` says why" for name in found.incomplete
@@ -264,7 +266,7 @@ def _raise_damage(session: Session, url: str, damage: Sequence[Damage], advice: 
 
 
 def _names_in(damage: Sequence[Damage]) -> set[str]:
-    return {name for one in damage for name in one.backups}
+    return {name for damaged in damage for name in damaged.backups}
 
 
 def prune(ctx: typer.Context, url: Url, keep: Keep = None) -> None:
@@ -300,15 +302,16 @@ def _finished_in(url: str) -> Sequence[Finished]:
 def _tell_of_removed(session: Session, url: str, before: Sequence[Finished]) -> str:
     """Correct the store's time of its last backup, or return a line that says it is wrong."""
     left = _finished_in(url)
-    removed = [one for one in before if one not in left]
+    removed = [finished for finished in before if finished not in left]
     if not removed or _tell_store(session, url, set(), removed):
         return ""
-    newest = {one.store: one for one in before if not one.is_incomplete}
+    newest = {finished.store: finished for finished in before if not finished.is_incomplete}
     return "".join(
-        f"\nthe status and alert of {one.source or 'its store'} may still count {one.name}, because "
-        "--store gave no write access to it: back that store up again if it is in use"
-        for one in newest.values()
-        if one in removed
+        f"\nthe status and alert of {finished.source or 'its store'} may still count "
+        f"{finished.name}, because --store gave no write access to it: back that store up again "
+        "if it is in use"
+        for finished in newest.values()
+        if finished in removed
     )
 
 

@@ -131,7 +131,7 @@ def delete(
         await found.delete()
         if replica != cursor:
             parts = await log.objects.list(snapshots.prefix_of(replica))
-            await log.objects.delete(*(one.name for one in parts))
+            await log.objects.delete(*(part.name for part in parts))
         session.report(
             {"cursor": cursor, "deleted": True}, f"deleted cursor {cursor} of log {name}"
         )

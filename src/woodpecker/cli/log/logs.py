@@ -86,7 +86,10 @@ def create(
         if options or attributes:
             found = await client.environment.catalog.read(name)
             asked = make_options(Options(mode=found.options.mode), wanted)
-            differs = {one: getattr(asked, one) != getattr(found.options, one) for one in options}
+            differs = {
+                option: getattr(asked, option) != getattr(found.options, option)
+                for option in options
+            }
             differs["attribute"] = not attributes.items() <= dict(found.attributes).items()
             warn_of_existing(f"log {name}", differs)
             _warn_of_other_modes(options, found.options)
@@ -166,22 +169,22 @@ def _print_sizes(
     if session.is_json:
         facts = [
             {
-                "name": one.name,
-                "service": services.get(one.name),
-                "entries": one.tail - one.trim_point,
-                "bytes": one.bytes,
+                "name": description.name,
+                "service": services.get(description.name),
+                "entries": description.tail - description.trim_point,
+                "bytes": description.bytes,
                 "entries_s": rate,
             }
-            for one, rate in found
+            for description, rate in found
         ]
         print_json(facts)
         return
     rows = [
         (
-            one.name, one.tail - one.trim_point, _size_text(one), f"{rate:.1f}",
-            services.get(one.name),
+            description.name, description.tail - description.trim_point, _size_text(description),
+            f"{rate:.1f}", services.get(description.name),
         )
-        for one, rate in found
+        for description, rate in found
     ]  # fmt: skip
     print_table(("log", "entries", "size", "entries/s", "in use by"), rows)
 

@@ -103,10 +103,10 @@ def _print_trim(name: str, report: TrimReport) -> None:
 
 
 def _warn_of_snapshots(report: TrimReport) -> None:
-    for one in report.useless_snapshots:
-        warn(f"{one} {'would become' if report.dry_run else 'is now'} useless")
-    for one in report.damaged_snapshots:
-        warn(f"{one} is damaged, so its replica cannot start from it")
+    for snapshot in report.useless_snapshots:
+        warn(f"{snapshot} {'would become' if report.dry_run else 'is now'} useless")
+    for snapshot in report.damaged_snapshots:
+        warn(f"{snapshot} is damaged, so its replica cannot start from it")
     # A real trim has logged these already.
     for replica in report.stranded_replicas if report.dry_run else ():
         warn(
@@ -177,15 +177,18 @@ def verify(
         for flag, seq in (("--from", start), ("--to", end)):
             if seq is not None and seq > tail:
                 warn(f"{flag} {seq} is a seq beyond the end of the log, which is {tail}")
-        for one in report.damaged_snapshots:
-            warn(f"{one} is damaged; the replica can start without it, so save a new snapshot soon")
+        for snapshot in report.damaged_snapshots:
+            warn(
+                f"{snapshot} is damaged; the replica can start without it, so save a new "
+                "snapshot soon"
+            )
         if session.is_json:
             print_json(report)
             return
         print(f"log {name} {_verdict_text(report)}")
         print(f"digest {report.digest}")
-        for one in report.snapshots:
-            print(f"verified {one}")
+        for snapshot in report.snapshots:
+            print(f"verified {snapshot}")
         for key in report.repaired:
             print(f"repaired {key}")
 

@@ -155,7 +155,7 @@ def plan(
     )
     session: Session = ctx.obj
     if session.is_json:
-        print_json([asdict(one) | {"total_usd": one.total_usd} for one in found])
+        print_json([asdict(estimate) | {"total_usd": estimate.total_usd} for estimate in found])
     else:
         _print(found)
 
@@ -173,11 +173,12 @@ def _print(found: list[Forecast]) -> None:
     head = ("mode", "p50 ms", "p99 ms", "block", "PUT/s", "requests $", "storage $", "machines $")
     rows = [
         (
-            one.mode, f"{one.p50_ms:,.1f}", f"{one.p99_ms:,.1f}", bytes_text(one.block_bytes),
-            f"{one.puts_s:,.2f}", f"{one.requests_usd:,.0f}", f"{one.storage_usd:,.0f}",
-            f"{one.machines_usd:,.0f}", f"{one.total_usd:,.0f}", one.note,
+            estimate.mode, f"{estimate.p50_ms:,.1f}", f"{estimate.p99_ms:,.1f}",
+            bytes_text(estimate.block_bytes), f"{estimate.puts_s:,.2f}",
+            f"{estimate.requests_usd:,.0f}", f"{estimate.storage_usd:,.0f}",
+            f"{estimate.machines_usd:,.0f}", f"{estimate.total_usd:,.0f}", estimate.note,
         )
-        for one in found
+        for estimate in found
     ]  # fmt: skip
     print_table((*head, "month $", ""), rows)
     producers_usd, consumers_usd = found[0].producers_usd, found[0].consumers_usd

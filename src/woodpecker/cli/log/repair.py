@@ -132,7 +132,7 @@ def _repair(
     elif findings.holds:
         print(
             "On hold:",
-            *(f"{one.text}\n      {one.command}" for one in findings.holds),
+            *(f"{hold.text}\n      {hold.command}" for hold in findings.holds),
             sep="\n  - ",
             flush=True,
         )

@@ -181,13 +181,18 @@ class KafkaClient:
         """From now on, send each request in the newest version that both sides have."""
         answer = await self.ask(ApiVersionsRequest(), 0)
         self._offered = {
-            one.api_key: range(one.min_version, one.max_version + 1) for one in answer.api_keys
+            offer.api_key: range(offer.min_version, offer.max_version + 1)
+            for offer in answer.api_keys
         }
 
     def _version_of(self, api: Api) -> int:
         if self._offered is None:
             return api.usual
-        shared = [one for one in self._offered.get(api.key, ()) if api.first <= one <= api.last]
+        shared = [
+            version
+            for version in self._offered.get(api.key, ())
+            if api.first <= version <= api.last
+        ]
         if not shared:
             raise NotOffered(
                 f"the Kafka server at {self.address} does not offer {api.name} in a version from "

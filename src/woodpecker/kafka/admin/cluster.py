@@ -58,7 +58,7 @@ class Admin:
                 if broker == self._brokers[-1]:
                     raise
                 continue
-            self._brokers = [(one.host, one.port) for one in answer.brokers]
+            self._brokers = [(node.host, node.port) for node in answer.brokers]
             break
 
     async def __aexit__(self, *exc: object) -> None:

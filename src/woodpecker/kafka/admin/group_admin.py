@@ -101,13 +101,14 @@ class GroupFacts:
     @property
     def messages(self) -> int:
         """The lag in messages, summed over all partitions."""
-        return sum(one.messages for one in self.partitions)
+        return sum(partition.messages for partition in self.partitions)
 
     @property
     def seconds(self) -> float | None:
         """The lag in seconds of the partition that is furthest behind."""
         return max(
-            (one.seconds for one in self.partitions if one.seconds is not None), default=None
+            (partition.seconds for partition in self.partitions if partition.seconds is not None),
+            default=None,
         )
 
 
@@ -151,7 +152,7 @@ class GroupAdmin(Admin):
         names: set[str] = set()
         for listed in (await self._list(self._brokers, ListGroupsRequest())).values():
             _check(listed.error_code, "all groups")
-            names |= {one.group_id for one in listed.groups}
+            names |= {group.group_id for group in listed.groups}
         by_home: dict[Address, list[str]] = defaultdict(list)
         for name in sorted(names):
             by_home[await self._home(name)].append(name)
@@ -202,10 +203,10 @@ class GroupAdmin(Admin):
             return set()
         request = OffsetFetchRequest(group_id=group, topics=None, require_stable=True)
         return {
-            (topic.name, one.partition_index)
+            (topic.name, partition.partition_index)
             for topic in (await self._ask(home, request, REQUIRE_STABLE_FROM)).topics
-            for one in topic.partitions
-            if one.error_code == Error.UNSTABLE_OFFSET_COMMIT
+            for partition in topic.partitions
+            if partition.error_code == Error.UNSTABLE_OFFSET_COMMIT
         }
 
     async def reset(
@@ -285,7 +286,8 @@ class GroupAdmin(Admin):
     async def _offers(self, broker: Address, key: int, version: int) -> bool:
         ranges = (await self._ask(broker, ApiVersionsRequest(), 0)).api_keys
         return any(
-            one.api_key == key and one.min_version <= version <= one.max_version for one in ranges
+            offer.api_key == key and offer.min_version <= version <= offer.max_version
+            for offer in ranges
         )
 
     async def _facts(self, home: Address, found: DescribedGroup) -> GroupFacts:
@@ -302,10 +304,14 @@ class GroupAdmin(Admin):
             group=found.group_id,
             state=found.group_state,
             type=found.protocol_type,
-            clients=[f"{one.client_id} at {one.client_host.lstrip('/')}" for one in found.members],
+            clients=[
+                f"{consumer.client_id} at {consumer.client_host.lstrip('/')}"
+                for consumer in found.members
+            ],
             partitions=await self._progress(offsets, leaders),
             assigned=[
-                partitions_in(one.member_assignment) if subscribes else [] for one in found.members
+                partitions_in(consumer.member_assignment) if subscribes else []
+                for consumer in found.members
             ],
         )
 
@@ -325,20 +331,32 @@ class GroupAdmin(Admin):
         _check(answer.error_code, found.group_id)
         queues = {(t.topic_name, p.partition_index): p for t in answer.topics for p in t.partitions}
         leaders = await self._leaders({topic for topic, _ in queues})
-        starts = {topic_partition: one.start_offset for topic_partition, one in queues.items()}
+        starts = {topic_partition: share.start_offset for topic_partition, share in queues.items()}
         return GroupFacts(
             group=found.group_id,
             state=found.group_state,
             type=SHARE,
-            clients=[f"{one.client_id} at {one.client_host.lstrip('/')}" for one in found.members],
+            clients=[
+                f"{member.client_id} at {member.client_host.lstrip('/')}"
+                for member in found.members
+            ],
             # Messages are finished in any order, so the lag can be less than the distance.
             partitions=[
-                replace(one, messages=min(one.messages, queues[one.topic, one.partition].lag))
-                for one in await self._progress(starts, leaders)
+                replace(
+                    partition,
+                    messages=min(
+                        partition.messages, queues[partition.topic, partition.partition].lag
+                    ),
+                )
+                for partition in await self._progress(starts, leaders)
             ],
             assigned=[
-                [(t.topic_name, at) for t in one.assignment.topic_partitions for at in t.partitions]
-                for one in found.members
+                [
+                    (t.topic_name, at)
+                    for t in member.assignment.topic_partitions
+                    for at in t.partitions
+                ]
+                for member in found.members
             ],
         )
 
@@ -351,8 +369,8 @@ class GroupAdmin(Admin):
         request = shares.AlterShareOffsetsRequest(group_id=group, topics=topics)
         answer = await self._ask(await self._home(group), request)
         _check(answer.error_code, group)
-        for one in answer.responses[0].partitions:
-            _check(one.error_code, topic)
+        for partition in answer.responses[0].partitions:
+            _check(partition.error_code, topic)
 
     async def _look_at(self, home: Address, group: str) -> DescribedGroup:
         found: DescribedGroup
@@ -369,10 +387,10 @@ class GroupAdmin(Admin):
         answer = await self._ask(home, OffsetFetchRequest(group_id=group, topics=None))
         _check(answer.error_code, group)
         return {
-            (topic.name, one.partition_index): one.committed_offset
+            (topic.name, partition.partition_index): partition.committed_offset
             for topic in answer.topics
-            for one in topic.partitions
-            if one.committed_offset >= 0
+            for partition in topic.partitions
+            if partition.committed_offset >= 0
         }
 
     async def _commit(self, group: str, topic: str, wanted: dict[TopicPartition, int]) -> None:
@@ -384,9 +402,9 @@ class GroupAdmin(Admin):
             group_id=group, topics=[CommittedTopic(name=topic, partitions=partitions)]
         )
         answer = await self._ask(await self._home(group), request)
-        for one in answer.topics[0].partitions:
-            is_of_topic = one.error_code == Error.TOPIC_AUTHORIZATION_FAILED
-            _check(one.error_code, topic if is_of_topic else group)
+        for partition in answer.topics[0].partitions:
+            is_of_topic = partition.error_code == Error.TOPIC_AUTHORIZATION_FAILED
+            _check(partition.error_code, topic if is_of_topic else group)
 
     async def _progress(
         self, committed: dict[TopicPartition, int], leaders: Leaders
@@ -406,7 +424,11 @@ class GroupAdmin(Admin):
             for topic_partition, offset in sorted(committed.items())
         }
         for leader in dict.fromkeys(filter(None, leaders.values())):
-            led = [p for p, one in backlogs.items() if one.needs_look and leaders.get(p) == leader]
+            led = [
+                p
+                for p, candidate in backlogs.items()
+                if candidate.needs_look and leaders.get(p) == leader
+            ]
             for at in range(0, len(led), LOOKS_AT_ONCE):
                 some = {
                     topic_partition: backlogs[topic_partition]
@@ -436,11 +458,13 @@ class GroupAdmin(Admin):
         for topic in answer.topics:
             if topic.error_code not in NO_TOPIC:
                 _check(topic.error_code, topic.name)
-        brokers = {one.node_id: (one.host, one.port) for one in answer.brokers}
+        brokers = {broker.node_id: (broker.host, broker.port) for broker in answer.brokers}
         return {
-            (topic.name, one.partition_index): brokers.get(one.leader_id)
+            (topic.name, partition.partition_index): brokers.get(partition.leader_id)
             for topic in answer.topics
-            for one in sorted(topic.partitions, key=lambda one: int(one.partition_index))
+            for partition in sorted(
+                topic.partitions, key=lambda listed: int(listed.partition_index)
+            )
         }
 
     async def _offsets(
@@ -465,9 +489,9 @@ class GroupAdmin(Admin):
         for leader, topics in asked.items():
             tables = [ListOffsetsTopic(name=name, partitions=of) for name, of in topics.items()]
             for topic in (await self._ask(leader, ListOffsetsRequest(topics=tables))).topics:
-                for one in topic.partitions:
-                    _check(one.error_code, topic.name)
-                    found[topic.name, one.partition_index] = one.offset
+                for partition in topic.partitions:
+                    _check(partition.error_code, topic.name)
+                    found[topic.name, partition.partition_index] = partition.offset
         return found
 
     async def _find_first_unread(
@@ -477,9 +501,9 @@ class GroupAdmin(Admin):
         empty_fetches, budget = 0, WorkBudget()
         while empty_fetches < MOST_EMPTY_FETCHES and (
             offsets := {
-                topic_partition: one.first
-                for topic_partition, one in backlogs.items()
-                if one.needs_look
+                topic_partition: backlog.first
+                for topic_partition, backlog in backlogs.items()
+                if backlog.needs_look
             }
         ):
             batches = await self._batches_at(leader, offsets)
@@ -503,10 +527,10 @@ class GroupAdmin(Admin):
             topics=[FetchTopic(topic=topic, partitions=of) for topic, of in asked.items()],
         )
         return {
-            (topic.topic, one.partition_index): data
+            (topic.topic, partition.partition_index): data
             for topic in (await self._ask(leader, request)).responses
-            for one in topic.partitions
-            if (data := b"".join(one.records))
+            for partition in topic.partitions
+            if (data := b"".join(partition.records))
         }
 
 

@@ -49,7 +49,7 @@ class Router:
     async def metadata(self, names: Sequence[str] | None = None) -> MetadataResponse:
         """Describe these topics, or all, and learn the addresses of the brokers."""
         answer: MetadataResponse = await self.ask_any(metadata_request(names))
-        self.brokers = {one.node_id: (one.host, one.port) for one in answer.brokers}
+        self.brokers = {broker.node_id: (broker.host, broker.port) for broker in answer.brokers}
         return answer
 
     async def ask_any(self, request: object) -> Any:  # noqa: ANN401  any message

@@ -50,17 +50,17 @@ class TransactionAdmin(Admin):
         """Describe the ids that have an unfinished transaction, or all of them, ordered by id."""
         request = ListTransactionsRequest(state_filters=() if with_finished else UNFINISHED)
         found = {}
-        brokers = [one for one in self._brokers if await self._has_transactions(one)]
+        brokers = [address for address in self._brokers if await self._has_transactions(address)]
         for broker, listed in (await self._list(brokers, request, 0)).items():
             _check(listed.error_code, "all transactions")
-            ids = [one.transactional_id for one in listed.transaction_states]
+            ids = [transaction.transactional_id for transaction in listed.transaction_states]
             for at in range(0, len(ids), IDS_A_REQUEST):
-                for one in await self._describe(broker, ids[at : at + IDS_A_REQUEST]):
+                for transaction in await self._describe(broker, ids[at : at + IDS_A_REQUEST]):
                     # An id may have been forgotten, or its transaction ended, since it was listed.
-                    if one.error_code != Error.TRANSACTIONAL_ID_NOT_FOUND:
-                        _check(one.error_code, one.transactional_id)
-                        if with_finished or one.transaction_state in UNFINISHED:
-                            found[one.transactional_id] = self._facts(one)
+                    if transaction.error_code != Error.TRANSACTIONAL_ID_NOT_FOUND:
+                        _check(transaction.error_code, transaction.transactional_id)
+                        if with_finished or transaction.transaction_state in UNFINISHED:
+                            found[transaction.transactional_id] = self._facts(transaction)
         return [found[name] for name in sorted(found)]
 
     async def describe(self, transactional_id: str) -> TransactionFacts:
@@ -90,7 +90,7 @@ class TransactionAdmin(Admin):
 
     async def _has_transactions(self, broker: Address) -> bool:
         offered = await self._ask(broker, ApiVersionsRequest())
-        return any(one.api_key == LIST_TRANSACTIONS for one in offered.api_keys)
+        return any(offer.api_key == LIST_TRANSACTIONS for offer in offered.api_keys)
 
     async def _home(self, transactional_id: str) -> Address:
         if not await self._has_transactions(self._brokers[0]):
@@ -108,7 +108,9 @@ class TransactionAdmin(Admin):
 
     def _facts(self, found: DescribedTransaction) -> TransactionFacts:
         age_ms = max(self._runtime.now_us() // 1000 - found.transaction_start_time_ms, 0)
-        partitions = sorted((one.topic, index) for one in found.topics for index in one.partitions)
+        partitions = sorted(
+            (topic.topic, index) for topic in found.topics for index in topic.partitions
+        )
         return TransactionFacts(
             transactional_id=found.transactional_id,
             state=found.transaction_state,

@@ -48,7 +48,8 @@ _GRANTED = {
     Right.READ: ((Resource.TOPIC, Operation.READ), (Resource.GROUP, Operation.READ)),
     Right.WRITE: ((Resource.TOPIC, Operation.WRITE),),
     Right.MANAGE: tuple(
-        (Resource.TOPIC, each) for each in (Operation.CREATE, Operation.DELETE, Operation.ALTER)
+        (Resource.TOPIC, operation)
+        for operation in (Operation.CREATE, Operation.DELETE, Operation.ALTER)
     ),
     Right.OPERATE: ((Resource.CLUSTER, Operation.DESCRIBE),),
 }
@@ -79,16 +80,20 @@ async def describe(
     resources = []
     for (kind, name, pattern), group in groupby(
         map(creation_of, found),
-        key=lambda one: (one.resource_type, one.resource_name, one.resource_pattern_type),
+        key=lambda creation: (
+            creation.resource_type,
+            creation.resource_name,
+            creation.resource_pattern_type,
+        ),
     ):
         acls = [
             wire.Acl(
-                principal=one.principal,
-                host=one.host,
-                operation=one.operation,
-                permission_type=one.permission_type,
+                principal=creation.principal,
+                host=creation.host,
+                operation=creation.operation,
+                permission_type=creation.permission_type,
             )
-            for one in group
+            for creation in group
         ]
         resources.append(
             wire.AclResource(
@@ -174,8 +179,8 @@ async def create(context: RequestContext, request: wire.CreateAclsRequest) -> ob
     try:
         _rules_for(context, Action.CHANGE_ACCESS)
         outcomes = _validated(request.creations, context.authorizer.token_prefixes)
-        acls = [one for one in outcomes if isinstance(one, Acl)]
-        if context.settings.ignores_denials and any(one.is_deny for one in acls):
+        acls = [outcome for outcome in outcomes if isinstance(outcome, Acl)]
+        if context.settings.ignores_denials and any(rule.is_deny for rule in acls):
             raise KafkaRefusal(
                 Error.SECURITY_DISABLED,
                 "all users of this test broker may do everything: set super.users to enforce a DENY",
@@ -188,9 +193,9 @@ async def create(context: RequestContext, request: wire.CreateAclsRequest) -> ob
         note(context, "add ACL", str(acl))
     results = [
         wire.AclCreationResult()
-        if isinstance(one, Acl)
-        else wire.AclCreationResult(error_code=Error.INVALID_REQUEST, error_message=one)
-        for one in outcomes
+        if isinstance(outcome, Acl)
+        else wire.AclCreationResult(error_code=Error.INVALID_REQUEST, error_message=outcome)
+        for outcome in outcomes
     ]
     await wait_until_known(context)
     return wire.CreateAclsResponse(results=results)
@@ -199,7 +204,7 @@ async def create(context: RequestContext, request: wire.CreateAclsRequest) -> ob
 def _validated(creations: Iterable[wire.AclCreation], prefixes: tuple[str, ...]) -> list[Acl | str]:
     """Return each ACL, or why it is refused."""
     # A group's issuer may be configured later. Until then, the log and `status` warn of its rules.
-    has_groups = any(one.startswith(GROUP) for one in prefixes)
+    has_groups = any(prefix.startswith(GROUP) for prefix in prefixes)
     outcomes: list[Acl | str] = []
     lost_denial = ""
     for creation in creations:
@@ -217,8 +222,8 @@ def _validated(creations: Iterable[wire.AclCreation], prefixes: tuple[str, ...])
                 lost_denial = f"a DENY of the same request was refused: {error}"
     # Without the DENY that limits it, an ALLOW would give more than was asked for.
     return [
-        lost_denial if lost_denial and isinstance(one, Acl) and not one.is_deny else one
-        for one in outcomes
+        lost_denial if lost_denial and isinstance(outcome, Acl) and not outcome.is_deny else outcome
+        for outcome in outcomes
     ]
 
 
@@ -254,16 +259,16 @@ async def delete(context: RequestContext, request: wire.DeleteAclsRequest) -> ob
 
 
 def _deleted(acl: Acl, *, is_grant: bool) -> wire.DeletedAcl:
-    one = creation_of(acl)
+    creation = creation_of(acl)
     advice = f"a grant still gives this ({acl}): remove it with `woodpecker user revoke`"
     return wire.DeletedAcl(
         error_code=Error.INVALID_REQUEST if is_grant else Error.NONE,
         error_message=advice if is_grant else None,
-        resource_type=one.resource_type,
-        resource_name=one.resource_name,
-        pattern_type=one.resource_pattern_type,
-        principal=one.principal,
-        host=one.host,
-        operation=one.operation,
-        permission_type=one.permission_type,
+        resource_type=creation.resource_type,
+        resource_name=creation.resource_name,
+        pattern_type=creation.resource_pattern_type,
+        principal=creation.principal,
+        host=creation.host,
+        operation=creation.operation,
+        permission_type=creation.permission_type,
     )

@@ -51,10 +51,10 @@ async def broker_settings(context: RequestContext, broker: str) -> list[SettingR
         if name == AUTO_CREATE or value != OF_BROKERS[name].default
     }
     shown, retention_ms = described(OF_BROKERS, given, OF_BROKER), await default_retention(context)
-    for one in shown:
-        one.read_only = one.name != LOG_RETENTION
-        if one.name == LOG_RETENTION and retention_ms is not None:
-            one.value, one.config_source = retention_ms, OF_CLUSTER
+    for setting in shown:
+        setting.read_only = setting.name != LOG_RETENTION
+        if setting.name == LOG_RETENTION and retention_ms is not None:
+            setting.value, setting.config_source = retention_ms, OF_CLUSTER
     return shown
 
 
@@ -63,10 +63,10 @@ async def _identity(context: RequestContext, broker: str) -> dict[str, str]:
     session = context.session
     protocol = "SSL" if session.is_private else "PLAINTEXT"
     name = session.listener or (f"SASL_{protocol}" if session.mechanism else protocol)
-    for one in await context.brokers.all(session.listener):
-        if str(one.number) == broker:
-            host = f"[{one.host}]" if ":" in one.host else one.host
-            address = f"{name}://{host}:{one.port}"
+    for node in await context.brokers.all(session.listener):
+        if str(node.number) == broker:
+            host = f"[{node.host}]" if ":" in node.host else node.host
+            address = f"{name}://{host}:{node.port}"
             return {"advertised.listeners": address, "broker.id": broker, "node.id": broker}
     return {}
 

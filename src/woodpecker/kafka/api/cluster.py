@@ -37,8 +37,10 @@ async def describe(
         cluster_id=context.brokers.cluster_id,
         controller_id=Placement(brokers).controller,
         brokers=[
-            ClusterBroker(broker_id=one.number, host=one.host, port=one.port, rack=one.zone)
-            for one in brokers
+            ClusterBroker(
+                broker_id=broker.number, host=broker.host, port=broker.port, rack=broker.zone
+            )
+            for broker in brokers
         ],
     )
     if request.include_cluster_authorized_operations:
@@ -64,15 +66,15 @@ async def describe_log_dirs(
 
 
 async def _sizes(context: RequestContext, request: DescribeLogDirsRequest) -> list[LogDirTopic]:
-    wanted = {one.topic: set(one.partitions) for one in request.topics or ()}
+    wanted = {asked.topic: set(asked.partitions) for asked in request.topics or ()}
     is_all = request.topics is None
     topics = await (context.topics.list() if is_all else context.topics.find(list(wanted)))
     sizes, found = await context.admin.stored_bytes(), []
     for topic in topics:
         partitions = [
-            LogDirPartition(partition_index=one.index, partition_size=sizes[one.vcid])
-            for one in topic.partitions
-            if one.vcid in sizes and (is_all or one.index in wanted[topic.name])
+            LogDirPartition(partition_index=partition.index, partition_size=sizes[partition.vcid])
+            for partition in topic.partitions
+            if partition.vcid in sizes and (is_all or partition.index in wanted[topic.name])
         ]
         if partitions:
             found.append(LogDirTopic(name=topic.name, partitions=partitions))

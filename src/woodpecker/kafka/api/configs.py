@@ -101,12 +101,14 @@ async def _settings(
     else:
         raise _unsupported(context, asked.resource_type)
     keys = asked.configuration_keys
-    chosen = [one for one in shown if not keys or one.name in keys]
-    for one in chosen:
-        one.is_default = one.config_source == DEFAULT
-    for one in chosen if synonyms else ():
-        name = LOG_RETENTION if one.config_source == OF_CLUSTER else one.name
-        one.synonyms = [SettingSynonym(name=name, value=one.value, source=one.config_source)]
+    chosen = [setting for setting in shown if not keys or setting.name in keys]
+    for setting in chosen:
+        setting.is_default = setting.config_source == DEFAULT
+    for setting in chosen if synonyms else ():
+        name = LOG_RETENTION if setting.config_source == OF_CLUSTER else setting.name
+        setting.synonyms = [
+            SettingSynonym(name=name, value=setting.value, source=setting.config_source)
+        ]
     return chosen
 
 
@@ -147,7 +149,7 @@ async def _alter(
         return answer
 
     # Two changes of one topic must take effect in their order.
-    has_repeats = len({one.resource_name for one in resources}) < len(resources)
+    has_repeats = len({resource.resource_name for resource in resources}) < len(resources)
     at_once = 1 if has_repeats else TOPICS_AT_ONCE
     return AlterConfigsResponse(responses=await in_waves(alter, resources, at_once))
 
@@ -188,10 +190,10 @@ def _changes(
     resource: AlteredResource | ChangedResource, stored: Mapping[str, str]
 ) -> dict[str, str | None]:
     if isinstance(resource, ChangedResource):
-        return {one.name: _changed(one, stored) for one in resource.configs}
+        return {setting.name: _changed(setting, stored) for setting in resource.configs}
     # A tool that replaces all settings to change one must not lift a protection or lose the mode.
     reset = dict.fromkeys(name for name in stored if name not in (PROTECTED, MODE))
-    return reset | {one.name: one.value for one in resource.configs}
+    return reset | {setting.name: setting.value for setting in resource.configs}
 
 
 def _changed(change: SettingChange, stored: Mapping[str, str]) -> str | None:
@@ -268,6 +270,8 @@ async def list_resources(
         topics = await context.topics.list() if TOPIC in types else ()
     except KafkaRefusal as refused:
         return ListConfigResourcesResponse(error_code=refused.reason)
-    found = [ConfigResource(resource_name=str(one.number), resource_type=BROKER) for one in brokers]
-    found += [ConfigResource(resource_name=one.name, resource_type=TOPIC) for one in topics]
+    found = [
+        ConfigResource(resource_name=str(broker.number), resource_type=BROKER) for broker in brokers
+    ]
+    found += [ConfigResource(resource_name=topic.name, resource_type=TOPIC) for topic in topics]
     return ListConfigResourcesResponse(config_resources=found)

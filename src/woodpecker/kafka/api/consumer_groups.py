@@ -282,7 +282,7 @@ async def _described(
         group_epoch=group.epoch,
         assignment_epoch=group.epoch,
         assignor_name=assignor_of(group.members.values()),
-        members=[_consumer(context, group, group.members[one.id]) for one in shown],
+        members=[_consumer(context, group, group.members[member.id]) for member in shown],
     )
 
 

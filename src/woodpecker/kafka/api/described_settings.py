@@ -18,7 +18,9 @@ def described(
     known: Mapping[str, Setting], given: Mapping[str, str], source: int
 ) -> list[SettingResponse]:
     """Return the settings that are given or have a default, ordered by name."""
-    values = {name: one.default for name, one in known.items() if one.default is not None}
+    values = {
+        name: setting.default for name, setting in known.items() if setting.default is not None
+    }
     return [
         SettingResponse(
             name=name,
@@ -34,13 +36,13 @@ def described_topic(broker: BrokerSettings, topic: Topic) -> list[SettingRespons
     """Return the settings of a topic, including those that it has inherited."""
     shown = described(SETTINGS, topic.settings, OF_TOPIC)
     reasons = caveats(topic.settings, topic.active)
-    for one in shown:
-        if one.name in reasons:
-            one.documentation = f"Not enforced: {reasons[one.name]}."
-        is_inherited = one.name == RETENTION and one.config_source == DEFAULT
-        if is_inherited and topic.inherited_retention_ms not in (None, one.value):
-            one.value, one.config_source = topic.inherited_retention_ms, OF_CLUSTER
-        is_inherited = one.name == MAX_BYTES and one.config_source == DEFAULT
-        if is_inherited and one.value != str(broker.batch_max_bytes):
-            one.value, one.config_source = str(broker.batch_max_bytes), OF_BROKER
+    for setting in shown:
+        if setting.name in reasons:
+            setting.documentation = f"Not enforced: {reasons[setting.name]}."
+        is_inherited = setting.name == RETENTION and setting.config_source == DEFAULT
+        if is_inherited and topic.inherited_retention_ms not in (None, setting.value):
+            setting.value, setting.config_source = topic.inherited_retention_ms, OF_CLUSTER
+        is_inherited = setting.name == MAX_BYTES and setting.config_source == DEFAULT
+        if is_inherited and setting.value != str(broker.batch_max_bytes):
+            setting.value, setting.config_source = str(broker.batch_max_bytes), OF_BROKER
     return shown

@@ -245,8 +245,8 @@ class _FetchPoll:
             idle = [*map(cache.topics.get, asked.encoded)]
             for position in compress(count(), map(not_, idle)):
                 if position not in topics:
-                    one: Any = asked.read(asked.encoded[position])
-                    topics[position] = _Topic(one.topic, one.partitions)
+                    requested: Any = asked.read(asked.encoded[position])
+                    topics[position] = _Topic(requested.topic, requested.partitions)
                 topic = topics[position]
                 # The rules may have changed while an earlier topic was read.
                 is_known = topic.name in cache.permitted and authorizer.rules is rules
@@ -445,21 +445,23 @@ class _FetchPoll:
         waiting, served = dict[Rates, None](), list[int]()
         lagging_bytes = LAGGING_PARTITION_BYTES * (len(self._limited) - 1)
         extra_bytes: dict[Rates, int] = {}  # what may still be read, even if the turn has ended
-        for one in sorted(self._limited.values(), key=lambda one: turns.rank(one.partition.vcid)):
+        for limited in sorted(
+            self._limited.values(), key=lambda limited: turns.rank(limited.partition.vcid)
+        ):
             if self._is_full:
                 break
-            rates = one.partition.read_rates()
+            rates = limited.partition.read_rates()
             room = 0 if rates in waiting else turns.reader.room(rates)
             if room and rates:
                 largest_bytes = int(LARGEST_TURN_S * min(rate.bytes_s for rate in rates))
                 extra_bytes.setdefault(rates, min(lagging_bytes, largest_bytes))
             if (room := max(room, extra_bytes.get(rates, 0))) > 0:
-                served.append(one.partition.vcid)
-                size_bytes = await self._read_in_turn(one, rates, room)
+                served.append(limited.partition.vcid)
+                size_bytes = await self._read_in_turn(limited, rates, room)
                 extra_bytes[rates] = extra_bytes.get(rates, 0) - size_bytes
             else:
                 waiting[rates] = None
-                self.delaying[one.topic] = rates
+                self.delaying[limited.topic] = rates
         turns.served(served)
         if self._size and waiting:
             self._is_due = True
@@ -467,11 +469,15 @@ class _FetchPoll:
             for rates in waiting.keys() & extra_bytes.keys():
                 turns.reader.leave(rates)
 
-    async def _read_in_turn(self, one: _Limited, rates: Rates, room: int) -> int:
+    async def _read_in_turn(self, limited: _Limited, rates: Rates, room: int) -> int:
         """Read a limited partition, charge its quotas, and return the size of its records."""
-        topic, position, reader = one.topic, one.position, self._context.session.read_turns.reader
+        topic, position, reader = (
+            limited.topic,
+            limited.position,
+            self._context.session.read_turns.reader,
+        )
         del self._limited[topic, position]
-        read, asked, partition = topic.reads[position], one.asked, one.partition
+        read, asked, partition = topic.reads[position], limited.asked, limited.partition
         read.watched = self._cache.watch(topic.name, asked.partition, partition)
         most, size_bytes = max(1, min(self._room(read, asked), room)), 0
         # Other readers must not get the same room while this one waits for the store.
@@ -638,7 +644,7 @@ class _FetchPollById(_FetchPoll):
 
     async def _update(self, topic: _Topic) -> None:
         if not self._by_id.knows(topic.name):
-            await self._by_id.look_up(one.topic for one in self._asked)
+            await self._by_id.look_up(asked.topic for asked in self._asked)
         if super()._is_permitted(topic):
             await super()._update(topic)
 

@@ -95,7 +95,9 @@ class GroupAccess:
         async with self._loading:
             if self._names is None and not self.is_unlimited:
                 found = await all_topics(self._context).list()
-                self._names = {one.vcid: topic.name for topic in found for one in topic.partitions}
+                self._names = {
+                    partition.vcid: topic.name for topic in found for partition in topic.partitions
+                }
 
     def is_hidden(self, group: LiveGroup, stored: StoredGroup | None) -> bool:
         """Return whether the group has topics and the client may read none of them."""
@@ -152,7 +154,11 @@ async def check_newcomer(context: RequestContext, name: str, member_id: str) -> 
     if member_id in consumers or _is_unlimited(context):
         return
     # Showing such a group as a classic one would take a pass over all members for each join.
-    if any(is_readable(context, topic[0]) for one in consumers.values() for topic in one.topics):
+    if any(
+        is_readable(context, topic[0])
+        for consumer in consumers.values()
+        for topic in consumer.topics
+    ):
         return
     group = running.group
     if not group.members or member_id in group.members:

@@ -54,17 +54,17 @@ async def list_groups(context: RequestContext, request: ListGroupsRequest) -> Li
         return ListGroupsResponse(error_code=group_error_of(refused), groups=[])
     states = {state.strip().lower() for state in request.states_filter}
     types = {kind.strip().lower() for kind in request.types_filter}
-    for one in (before | _local_groups(context, access)).values():
-        is_wanted = not states or one.group_state.lower() in states
-        is_wanted = is_wanted and (not types or one.group_type in types)
-        if is_wanted and (lists_all or refusal(context, Action.SEE_GROUP, one.group_id) is None):
-            groups.append(one)
+    for group in (before | _local_groups(context, access)).values():
+        is_wanted = not states or group.group_state.lower() in states
+        is_wanted = is_wanted and (not types or group.group_type in types)
+        if is_wanted and (lists_all or refusal(context, Action.SEE_GROUP, group.group_id) is None):
+            groups.append(group)
     return ListGroupsResponse(groups=groups)
 
 
 def _local_groups(context: RequestContext, access: GroupAccess) -> dict[str, ListedGroup]:
     groups = (*_consumer_groups(context, access), *_share_groups(context, access))
-    return {one.group_id: one for one in groups}
+    return {group.group_id: group for group in groups}
 
 
 def _consumer_groups(context: RequestContext, access: GroupAccess) -> Iterator[ListedGroup]:
@@ -149,14 +149,14 @@ def _described(name: str, running: RunningGroup, access: GroupAccess) -> Describ
 def _members(group: LiveGroup, members: Iterable[LiveMember]) -> list[DescribedMember]:
     return [
         DescribedMember(
-            member_id=one.id,
-            group_instance_id=one.instance or None,
-            client_id=one.client,
-            client_host=f"/{one.host}",
-            member_metadata=dict(one.protocols).get(group.protocol, b""),
-            member_assignment=one.assignment or b"",
+            member_id=member.id,
+            group_instance_id=member.instance or None,
+            client_id=member.client,
+            client_host=f"/{member.host}",
+            member_metadata=dict(member.protocols).get(group.protocol, b""),
+            member_assignment=member.assignment or b"",
         )
-        for one in members
+        for member in members
     ]
 
 
@@ -245,8 +245,8 @@ def _deletion_errors(
         error = topic_error(context, topic.name)
         if not error and is_subscribed(group, topic.name):
             error = Error.GROUP_SUBSCRIBED_TO_TOPIC
-        for one in topic.partitions:
-            key = topic.name, one.partition_index
+        for partition in topic.partitions:
+            key = topic.name, partition.partition_index
             is_final = key in known or error is Error.TOPIC_AUTHORIZATION_FAILED
             errors[key] = error if is_final else Error.UNKNOWN_TOPIC_OR_PARTITION
     return errors

@@ -60,8 +60,8 @@ async def find_coordinator(
         return await _find_patiently(context, request, until_ms)
 
     async def find(key: str) -> Coordinator:
-        one = FindCoordinatorRequest(key=key, key_type=request.key_type)
-        found = await _find_patiently(context, one, until_ms)
+        key_request = FindCoordinatorRequest(key=key, key_type=request.key_type)
+        found = await _find_patiently(context, key_request, until_ms)
         return Coordinator(
             key=key, node_id=found.node_id, host=found.host, port=found.port,
             error_code=found.error_code, error_message=found.error_message,
@@ -144,7 +144,7 @@ async def join_group(context: RequestContext, request: JoinGroupRequest) -> Join
             session_timeout_ms=request.session_timeout_ms,
             rebalance_timeout_ms=rebalance_ms if rebalance_ms >= 0 else request.session_timeout_ms,
             protocol_type=request.protocol_type,
-            protocols=tuple((one.name, one.metadata) for one in request.protocols),
+            protocols=tuple((protocol.name, protocol.metadata) for protocol in request.protocols),
         )
 
     joined = await _ask(
@@ -209,7 +209,9 @@ async def sync_group(context: RequestContext, request: SyncGroupRequest) -> Sync
             generation=request.generation_id,
             protocol_type=request.protocol_type or unnamed,
             protocol=request.protocol_name or unnamed,
-            assignments={one.member_id: one.assignment for one in request.assignments},
+            assignments={
+                assignment.member_id: assignment.assignment for assignment in request.assignments
+            },
         )
 
     synced = await _ask(
@@ -295,7 +297,7 @@ async def leave_group(context: RequestContext, request: LeaveGroupRequest) -> Le
     """Remove one member from the group, or several that an administrator names."""
     leaving = request.members or [LeavingMember(member_id=request.member_id)]
     members = await in_pool(partial(_leave, context, request.group_id), leaving, MEMBERS_AT_ONCE)
-    errors = [one.error_code for one in members]
+    errors = [member.error_code for member in members]
     if request.members:
         # Clients look for a new coordinator only if the whole request has that error.
         errors = [error for error in errors if error not in OF_ONE_MEMBER]

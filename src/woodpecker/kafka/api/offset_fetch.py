@@ -111,15 +111,16 @@ async def _look_up_by_id(
     if request.topics is None:
         offsets, topics = await _offsets_and_topics(context, request, read)
         found = {
-            topic_id(context.brokers.cluster_id, one.partitions[0].vcid): one for one in topics
+            topic_id(context.brokers.cluster_id, known.partitions[0].vcid): known
+            for known in topics
         }
     else:
         found = await visible_topics(context, asked, Action.READ_OFFSETS)
-        named = [replace(asked[identity], name=one.name) for identity, one in found.items()]
+        named = [replace(asked[identity], name=known.name) for identity, known in found.items()]
         request, offsets = replace(request, topics=named), await read(request.group_id)
     ids = {topic.name: identity for identity, topic in found.items()}
     group = _group(context, request, offsets, [*found.values()])
-    answers = [replace(one, topic_id=ids[one.name]) for one in group.topics]
+    answers = [replace(answer, topic_id=ids[answer.name]) for answer in group.topics]
     for identity, topic in asked.items():
         if identity not in found:
             unknown = [
@@ -155,18 +156,23 @@ def _group(
         name: {index: offsets.get(vcids.get((name, index), 0)) for index in indexes}
         for name, indexes in asked.items()
     }
-    fetched, partitions = _fetched(found, errors), {one.name: one.partitions for one in topics}
+    fetched, partitions = (
+        _fetched(found, errors),
+        {known.name: known.partitions for known in topics},
+    )
     awaiting = {topic.name for topic in topics if topic.awaits_offsets}
     for topic in fetched:
-        for one in topic.partitions:
-            vcid = vcids.get((topic.name, one.partition_index), 0)
+        for partition in topic.partitions:
+            vcid = vcids.get((topic.name, partition.partition_index), 0)
             if vcid in offsets and offsets[vcid] is None:
-                one.error_code = Error.UNSTABLE_OFFSET_COMMIT
+                partition.error_code = Error.UNSTABLE_OFFSET_COMMIT
             elif vcid in offsets:
-                first = partitions[topic.name][one.partition_index].first_epoch
-                one.committed_leader_epoch = committed_epoch(one.committed_leader_epoch, first)
+                first = partitions[topic.name][partition.partition_index].first_epoch
+                partition.committed_leader_epoch = committed_epoch(
+                    partition.committed_leader_epoch, first
+                )
             elif vcid and topic.name in awaiting:
-                one.error_code = Error.UNSTABLE_OFFSET_COMMIT  # Clients ask again [C1102].
+                partition.error_code = Error.UNSTABLE_OFFSET_COMMIT  # Clients ask again [C1102].
     return FetchedGroup(group_id=request.group_id, topics=fetched)
 
 
@@ -180,12 +186,12 @@ def _fetched(
             partitions=[
                 FetchedOffset(
                     partition_index=index,
-                    committed_offset=(one or nothing).offset,
-                    committed_leader_epoch=(one or nothing).leader_epoch,
-                    metadata=(one or nothing).metadata,
+                    committed_offset=(offset or nothing).offset,
+                    committed_leader_epoch=(offset or nothing).leader_epoch,
+                    metadata=(offset or nothing).metadata,
                     error_code=errors.get(name, Error.NONE),
                 )
-                for index, one in offsets.items()
+                for index, offset in offsets.items()
             ],
         )
         for name, offsets in found.items()

@@ -48,19 +48,19 @@ async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> 
     topics, opened = [], []
     for topic in request.topics:
         answers = []
-        for one in topic.partitions:
-            answers.append(ListOffsetsPartitionResponse(partition_index=one.partition_index))
+        for wanted in topic.partitions:
+            answers.append(ListOffsetsPartitionResponse(partition_index=wanted.partition_index))
             with _reporting(context, topic.name, answers[-1]):
                 partition = await open_partition(
-                    context, Action.READ_OFFSETS, topic.name, one.partition_index
+                    context, Action.READ_OFFSETS, topic.name, wanted.partition_index
                 )
-                opened.append((topic.name, partition, one, answers[-1]))
+                opened.append((topic.name, partition, wanted, answers[-1]))
         topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=answers))
 
     async def look_up(
-        one: tuple[str, LedPartition, ListOffsetsPartition, ListOffsetsPartitionResponse],
+        lookup: tuple[str, LedPartition, ListOffsetsPartition, ListOffsetsPartitionResponse],
     ) -> None:
-        name, partition, asked, answer = one
+        name, partition, asked, answer = lookup
         with _reporting(context, name, answer):
             if version < FIRST_VERSIONS.get(asked.timestamp, 0):
                 raise KafkaRefusal(
@@ -120,8 +120,8 @@ async def leader_epochs(
     context: RequestContext, request: LeaderEpochRequest
 ) -> LeaderEpochResponse:
     """Report the log end for every epoch, unless a deletion, a restore or a loss has cut it off."""
-    asked = [(topic.topic, one) for topic in request.topics for one in topic.partitions]
-    answers = iter(await in_pool(lambda one: _epoch_end(context, *one), asked, ENDS_AT_ONCE))
+    asked = [(topic.topic, partition) for topic in request.topics for partition in topic.partitions]
+    answers = iter(await in_pool(lambda query: _epoch_end(context, *query), asked, ENDS_AT_ONCE))
     topics = []
     for topic in request.topics:
         partitions = list(islice(answers, len(topic.partitions)))
@@ -154,8 +154,10 @@ async def delete_records(
     context: RequestContext, request: DeleteRecordsRequest
 ) -> DeleteRecordsResponse:
     """Remove the records below the given offsets, and return the new log start offsets."""
-    asked = [(topic.name, one) for topic in request.topics for one in topic.partitions]
-    answers = iter(await in_pool(lambda one: _delete_below(context, *one), asked, AT_ONCE))
+    asked = [(topic.name, partition) for topic in request.topics for partition in topic.partitions]
+    answers = iter(
+        await in_pool(lambda deletion: _delete_below(context, *deletion), asked, AT_ONCE)
+    )
     topics = []
     for topic in request.topics:
         partitions = list(islice(answers, len(topic.partitions)))

@@ -56,9 +56,10 @@ def cluster_operations(context: RequestContext) -> int:
     if not permissions.allow(Action.DESCRIBE_CLUSTER):
         return 0
     return _bits(context, _ON_CLUSTER, "") | sum(
-        1 << OPERATION_CODES[one]
-        for one in _WITHOUT_ACTION
-        if permissions.is_unlimited or permissions.acls.allows(Resource.CLUSTER, one, CLUSTER_NAME)
+        1 << OPERATION_CODES[operation]
+        for operation in _WITHOUT_ACTION
+        if permissions.is_unlimited
+        or permissions.acls.allows(Resource.CLUSTER, operation, CLUSTER_NAME)
     )
 
 

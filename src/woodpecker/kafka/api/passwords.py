@@ -40,7 +40,7 @@ async def describe(
     rules = context.authorizer.rules or Rules()
     known = {user.name: user.passwords for user in rules.users.values() if user.passwords}
     results = []
-    for name, count in Counter([one.name for one in request.users or ()] or list(known)).items():
+    for name, count in Counter([user.name for user in request.users or ()] or list(known)).items():
         result = wire.DescribedUser(user=name)
         if count > 1:
             result.error_code = Error.DUPLICATE_RESOURCE
@@ -50,8 +50,10 @@ async def describe(
             result.error_message = "this user has no password"
         else:
             result.credential_infos = [
-                wire.CredentialInfo(mechanism=_CODES[one.mechanism], iterations=one.iterations)
-                for one in known[name]
+                wire.CredentialInfo(
+                    mechanism=_CODES[password.mechanism], iterations=password.iterations
+                )
+                for password in known[name]
             ]
         results.append(result)
     return wire.DescribePasswordsResponse(results=results)
@@ -68,7 +70,7 @@ async def alter(context: RequestContext, request: wire.AlterPasswordsRequest) ->
         session.is_changing_passwords = False
     if session.principal is not None and not context.authorizer.is_current(session.principal):
         return Last(response)
-    if any(not one.error_code for one in response.results):
+    if any(not result.error_code for result in response.results):
         await wait_until_known(context)
     return response
 
@@ -125,16 +127,16 @@ def _validate(rules: Rules, changes: Sequence[Change]) -> None:
 
 
 def _changed(rules: Rules, changes: Sequence[Change]) -> Rules:
-    for one in changes:
-        mechanism = MECHANISMS[one.mechanism]
-        if isinstance(one, wire.PasswordDeletion):
-            rules = users.without_passwords(rules, one.name, [mechanism])
+    for change in changes:
+        mechanism = MECHANISMS[change.mechanism]
+        if isinstance(change, wire.PasswordDeletion):
+            rules = users.without_passwords(rules, change.name, [mechanism])
             continue
         try:
             password = users.make_password(
-                mechanism, bytes(one.salt), bytes(one.salted_password), one.iterations
+                mechanism, bytes(change.salt), bytes(change.salted_password), change.iterations
             )
-            rules = users.with_password(rules, one.name, password)
+            rules = users.with_password(rules, change.name, password)
         except InvalidRequest as error:
             raise KafkaRefusal(Error.UNACCEPTABLE_CREDENTIAL, str(error)) from error
     return rules

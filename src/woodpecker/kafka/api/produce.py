@@ -157,7 +157,9 @@ class ProduceHandler:
             has_waited = await self._wait_for_quotas(limited, call.batches)
         txn = None if envelope.transactional_id is None else await _verify(context, call)
         prepared = [await self._prepare(call, at, name, by_id) for at, name in enumerate(names)]
-        call.partitions = [None if isinstance(one, BatchOutcome) else one[0] for one in prepared]
+        call.partitions = [
+            None if isinstance(batch, BatchOutcome) else batch[0] for batch in prepared
+        ]
         call.outcomes = self._put_prepared(call, names, prepared, txn)
         if _is_over_quota(call.partitions) or has_waited:
             self._charge_share(call)
@@ -247,21 +249,21 @@ class ProduceHandler:
         """Give the batches to their partitions, or refuse them all if KafkaJS needs that [C772]."""
         is_undivided = len(names) > 1 and call.envelope.header.version <= UNDIVIDED_UNTIL_VERSION
         if is_undivided and (refusal := self._refusal_of_order(prepared)):
-            return [one if isinstance(one, BatchOutcome) else refusal for one in prepared]
+            return [batch if isinstance(batch, BatchOutcome) else refusal for batch in prepared]
         return [
-            one
-            if isinstance(one, BatchOutcome)
-            else self._put(name, one[0], data, one[1], txn, is_checked=is_undivided)
-            for one, name, data in zip(prepared, names, call.batches, strict=True)
+            batch
+            if isinstance(batch, BatchOutcome)
+            else self._put(name, batch[0], data, batch[1], txn, is_checked=is_undivided)
+            for batch, name, data in zip(prepared, names, call.batches, strict=True)
         ]
 
     def _refusal_of_order(self, prepared: Sequence[_Prepared]) -> BatchOutcome | None:
         refusal = None
         # Each partition is asked, so that one retry satisfies all of them.
-        for one in prepared:
+        for batch in prepared:
             try:
-                if not isinstance(one, BatchOutcome):
-                    one[0].check_order(one[1], self._connection)
+                if not isinstance(batch, BatchOutcome):
+                    batch[0].check_order(batch[1], self._connection)
             except KafkaRefusal as error:
                 refusal = refusal or self._refused(error)
         return refusal
@@ -351,8 +353,10 @@ async def _identify(
     """Give a request with topic ids their names, and return its partitions by id."""
     by_id = TopicsById(context)
     await by_id.look_up(envelope.ids)
-    keys = [(one, index) for one, (_, index) in zip(envelope.ids, envelope.names, strict=True)]
-    envelope.names = [(by_id.name_or_nothing(one), index) for one, index in keys]
+    keys = [
+        (topic_id, index) for topic_id, (_, index) in zip(envelope.ids, envelope.names, strict=True)
+    ]
+    envelope.names = [(by_id.name_or_nothing(topic_id), index) for topic_id, index in keys]
     return keys, by_id
 
 

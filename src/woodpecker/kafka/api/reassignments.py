@@ -57,7 +57,7 @@ async def alter(
     may_change = request.allow_replication_factor_change
     try:
         check(context, Action.OPERATE)
-        found = await context.topics.find([one.name for one in request.topics])
+        found = await context.topics.find([topic.name for topic in request.topics])
     except KafkaRefusal as refused:
         return AlterReassignmentsResponse(error_code=refused.reason, error_message=refused.message)
     topics = {topic.name: topic for topic in found}
@@ -76,9 +76,9 @@ async def alter(
             code, text = refused.reason, refused.message
         partitions = [
             ReassignmentResponse(
-                partition_index=one.partition_index, error_code=code, error_message=text
+                partition_index=partition.partition_index, error_code=code, error_message=text
             )
-            for one in asked.partitions
+            for partition in asked.partitions
         ]
         return ReassignedTopicResponse(name=asked.name, partitions=partitions)
 
@@ -92,7 +92,10 @@ def _new_factor(
     topic: Topic, asked: Sequence[Reassignment], placement: Placement, *, may_change: bool
 ) -> int | None:
     """Return the factor to store, or None if nothing changes. Raises: KafkaRefusal."""
-    counts = {one.partition_index: len(_checked(topic, one, placement)) for one in asked}
+    counts = {
+        reassignment.partition_index: len(_checked(topic, reassignment, placement))
+        for reassignment in asked
+    }
     factors = set(counts.values())
     if factors <= {topic.replication_factor}:
         return None
@@ -134,19 +137,23 @@ async def elect_leaders(
         topics = {topic.name: topic for topic in await context.topics.list()}
     except KafkaRefusal as refused:
         # Version 0 has no error code for the whole request.
-        results = [_failed(one, refused) for one in asked or ()]
+        results = [_failed(wanted, refused) for wanted in asked or ()]
         return ElectLeadersResponse(error_code=refused.reason, replica_election_results=results)
     if asked is None:
         asked = [
             TopicPartitions(topic=name, partitions=leaderless)
             for name, topic in topics.items()
-            if (leaderless := [one.index for one in topic.partitions if not one.leader])
+            if (
+                leaderless := [
+                    partition.index for partition in topic.partitions if not partition.leader
+                ]
+            )
         ]
     results = []
-    for one in asked:
-        topic = topics.get(one.topic)
-        elections = [_election(topic, index, request.election_type) for index in one.partitions]
-        results.append(TopicElections(topic=one.topic, partition_result=elections))
+    for wanted in asked:
+        topic = topics.get(wanted.topic)
+        elections = [_election(topic, index, request.election_type) for index in wanted.partitions]
+        results.append(TopicElections(topic=wanted.topic, partition_result=elections))
     return ElectLeadersResponse(replica_election_results=results)
 
 

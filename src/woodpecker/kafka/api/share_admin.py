@@ -58,7 +58,7 @@ async def _has_workers(group: RunningShareGroup) -> bool:
             if refused.reason is not Error.UNKNOWN_TOPIC_OR_PARTITION:
                 raise
             return False
-        return any(one.workers for one in found.values())
+        return any(progress.workers for progress in found.values())
 
     return any(await in_pool(has_workers_in, list(topics), TOPICS_AT_ONCE))
 
@@ -100,7 +100,7 @@ async def _offsets(
     if asked.topics is None:
         wanted = {name: None for name in group.stored.topics if sees_offsets(context, name)}
     else:
-        wanted = {one.topic_name: one.partitions for one in asked.topics}
+        wanted = {requested.topic_name: requested.partitions for requested in asked.topics}
     topics, answers = await _topics(context, list(wanted)), []
     errors = {name: topic_error(context, name, Action.READ_OFFSETS) for name in wanted}
 
@@ -114,15 +114,15 @@ async def _offsets(
         topic, error = topics.get(name), errors[name]
         partitions = []
         for index in sorted(found) if indexes is None else indexes:
-            one = api.SharePartitionOffset(
+            answer = api.SharePartitionOffset(
                 partition_index=index, error_code=error, error_message=_MESSAGES.get(error)
             )
             if topic is not None and index in found:
-                one.start_offset, one.lag = found[index].start, found[index].lag
+                answer.start_offset, answer.lag = found[index].start, found[index].lag
                 # The topic may have gained this partition since it was looked up.
                 if index < len(topic.partitions):
-                    one.leader_epoch = topic.partitions[index].leader_epoch
-            partitions.append(one)
+                    answer.leader_epoch = topic.partitions[index].leader_epoch
+            partitions.append(answer)
         if partitions:
             known = _id_of(context, topic)
             answers.append(
@@ -141,15 +141,15 @@ async def alter_offsets(
     access = GroupAccess(context)
     try:
         group = await share_groups.proven(context, request.group_id, access, Action.USE_GROUP)
-        topics = await _topics(context, [one.topic_name for one in request.topics])
+        topics = await _topics(context, [topic.topic_name for topic in request.topics])
         async with group.state.lock:
             if group.stored.is_created:
                 share_groups.check_exists(group, access)
             check_queues(context, Action.RESET_SUBSCRIPTION, group.name, topics)
             await _check_empty(group)
             responses = [
-                await _alter(context, group, one, topics.get(one.topic_name))
-                for one in request.topics
+                await _alter(context, group, topic, topics.get(topic.topic_name))
+                for topic in request.topics
             ]
     except KafkaRefusal as refused:
         error = group_error_of(refused)
@@ -165,17 +165,19 @@ async def _alter(
 ) -> api.AlteredShareTopic:
     name, error = asked.topic_name, _error_of(context, asked.topic_name, topic)
     answers, offsets = [], {}
-    for one in asked.partitions:
-        answer = api.AlteredSharePartition(partition_index=one.partition_index, error_code=error)
+    for partition in asked.partitions:
+        answer = api.AlteredSharePartition(
+            partition_index=partition.partition_index, error_code=error
+        )
         answers.append(answer)
         if topic is None or error:
             continue
-        if not 0 <= one.partition_index < len(topic.partitions):
+        if not 0 <= partition.partition_index < len(topic.partitions):
             answer.error_code = Error.UNKNOWN_TOPIC_OR_PARTITION
-        elif one.start_offset < 0:
+        elif partition.start_offset < 0:
             answer.error_code = Error.OFFSET_OUT_OF_RANGE
         else:
-            offsets[one.partition_index] = one.start_offset
+            offsets[partition.partition_index] = partition.start_offset
     for answer in answers:
         answer.error_message = _MESSAGES.get(answer.error_code)
     if topic is not None and offsets:
@@ -199,12 +201,12 @@ async def delete_offsets(
     access, responses = GroupAccess(context), []
     try:
         group = await share_groups.proven(context, request.group_id, access, Action.DELETE_GROUP)
-        topics = await _topics(context, [one.topic_name for one in request.topics])
+        topics = await _topics(context, [topic.topic_name for topic in request.topics])
         async with group.state.lock:
             share_groups.check_exists(group, access)
             check_queues(context, Action.DELETE_SUBSCRIPTION, group.name, topics)
             await _check_empty(group)
-            for name in [one.topic_name for one in request.topics]:
+            for name in [topic.topic_name for topic in request.topics]:
                 error = _error_of(context, name, topics.get(name))
                 if not error and name not in group.stored.topics:
                     error = Error.UNKNOWN_TOPIC_OR_PARTITION

@@ -99,12 +99,12 @@ async def acknowledge(
 
 def _named(request: Request) -> Iterable[tuple[Key, Sequence[api.AcknowledgementBatch]]]:
     for topic in request.topics:
-        for one in topic.partitions:
-            yield (topic.topic_id, one.partition_index), one.acknowledgement_batches
+        for partition in topic.partitions:
+            yield (topic.topic_id, partition.partition_index), partition.acknowledgement_batches
 
 
 def _lock_ms(session: ShareSession) -> int:
-    return min([one.lock_ms for one in session.attached.values()], default=0)
+    return min([partition.lock_ms for partition in session.attached.values()], default=0)
 
 
 async def _begin(context: RequestContext, request: Request) -> tuple[ShareSession, ShareQueues]:
@@ -212,7 +212,7 @@ class _SharePoll:
             for partition in usable.values():
                 if partition is not reserved:
                     partition.put_back()
-        is_only = sum([one.held > 0 for one in session.attached.values()]) == 1
+        is_only = sum([shared.held > 0 for shared in session.attached.values()]) == 1
         whole_batches = request.share_acquire_mode == api.BATCH_OPTIMIZED
         size_bytes = 0
         for key, partition in usable.items():
@@ -236,12 +236,15 @@ class _SharePoll:
 
     def _reserved(self) -> QueueWorker | None:
         """Return the partition whose suspect the client must run alone, if there is one."""
-        return next((one for one in self._session.attached.values() if one.is_reserved), None)
+        return next(
+            (partition for partition in self._session.attached.values() if partition.is_reserved),
+            None,
+        )
 
     async def _poll(self, partitions: Sequence[QueueWorker]) -> None:
         min_bytes = max(self._request.min_bytes, 1)
         if (reserved := self._reserved()) is not None:
-            partitions = [one for one in partitions if one is reserved]
+            partitions = [shared for shared in partitions if shared is reserved]
         while True:
             self._changed.clear()
             for partition in partitions:

@@ -187,7 +187,7 @@ async def _check_newcomer(context: RequestContext, group: RunningShareGroup) -> 
     if group.state.members and not access.is_unlimited:
         # The first member decides the usual case, without a pass over all of them.
         members = group.state.members.values()
-        if any(is_readable(context, name) for one in members for name in one.names):
+        if any(is_readable(context, name) for member in members for name in member.names):
             return
         await access.load()
         if access.is_hidden(*group.as_consumers()):
@@ -287,7 +287,7 @@ async def _described(
     check_exists(group, access)
     access.check_sees_topics(group.as_consumers()[0])
     members = group.state.members
-    epoch = max((one.epoch for one in members.values()), default=0)
+    epoch = max((member.epoch for member in members.values()), default=0)
     return DescribedShareGroup(
         group_id=name,
         group_state=state_of(group),
@@ -295,7 +295,8 @@ async def _described(
         assignment_epoch=epoch,
         assignor_name=ASSIGNOR,
         members=[
-            _member(context, members[one.id]) for one in access.shown_members(*group.as_consumers())
+            _member(context, members[member.id])
+            for member in access.shown_members(*group.as_consumers())
         ],
     )
 

@@ -89,7 +89,9 @@ async def describe(context: RequestContext, request: MetadataRequest) -> Metadat
     """
     shown: list[Topic] = []
     response = await _metadata(context, request, shown)
-    if await context.wait_for_leaders(one.leader for topic in shown for one in topic.partitions):
+    if await context.wait_for_leaders(
+        partition.leader for topic in shown for partition in topic.partitions
+    ):
         return await _metadata(context, request, [])
     return response
 
@@ -111,7 +113,7 @@ async def _metadata(
         topics = [*map(show, await _all(context))]
     else:
         # Some clients send an empty name beside an id, instead of none.
-        ids = [one.topic_id for one in request.topics if one.topic_id != NO_UUID]
+        ids = [wanted.topic_id for wanted in request.topics if wanted.topic_id != NO_UUID]
         names = list(dict.fromkeys(t.name or "" for t in request.topics if t.topic_id == NO_UUID))
         topics = await _named(context, names, show, may_create=request.allow_auto_topic_creation)
         topics += await _identified(context, ids, show) if ids else []
@@ -135,7 +137,7 @@ async def describe_partitions(
     context: RequestContext, request: DescribePartitionsRequest
 ) -> DescribePartitionsResponse:
     """Describe one page of partitions, ordered by topic. A request without topics means all."""
-    names = sorted({one.name for one in request.topics})
+    names = sorted({wanted.name for wanted in request.topics})
     cursor = request.cursor or PartitionCursor(topic_name=min(names, default=""), partition_index=0)
     if cursor.partition_index < 0 or (names and cursor.topic_name not in names):
         refused = [DescribedTopic(name=name, error_code=Error.INVALID_REQUEST) for name in names]
@@ -168,14 +170,14 @@ def _described(
         topic_id=topic.topic_id,
         partitions=[
             DescribedPartition(
-                error_code=one.error_code,
-                partition_index=one.partition_index,
-                leader_id=one.leader_id,
-                leader_epoch=one.leader_epoch,
-                replica_nodes=one.replica_nodes,
-                isr_nodes=one.isr_nodes,
+                error_code=partition.error_code,
+                partition_index=partition.partition_index,
+                leader_id=partition.leader_id,
+                leader_epoch=partition.leader_epoch,
+                replica_nodes=partition.replica_nodes,
+                isr_nodes=partition.isr_nodes,
             )
-            for one in partitions
+            for partition in partitions
         ],
         topic_authorized_operations=topic_operations(context, topic.name or ""),
     )
@@ -224,7 +226,7 @@ async def _identified(
     context: RequestContext, ids: Sequence[bytes], show: _Show
 ) -> list[MetadataTopicResponse]:
     """Describe topics by id. An id is unknown only according to stored metadata [C82]."""
-    vcids = {vcid_in(context.brokers.cluster_id, one) for one in ids} - {FOREIGN}
+    vcids = {vcid_in(context.brokers.cluster_id, identity) for identity in ids} - {FOREIGN}
     found: Sequence[Topic] = ()
     error = Error.UNKNOWN_TOPIC_ID
     try:
@@ -232,11 +234,12 @@ async def _identified(
         found = await context.topics.find(names)
     except KafkaRefusal as refused:
         error = refused.reason
-    shown = {one.topic_id: one for one in map(show, found)}
+    shown = {topic.topic_id: topic for topic in map(show, found)}
     no_name = None if context.session.version >= NULL_NAME_VERSION else ""
     return [
-        shown.get(one) or MetadataTopicResponse(name=no_name, topic_id=one, error_code=error)
-        for one in dict.fromkeys(ids)
+        shown.get(identity)
+        or MetadataTopicResponse(name=no_name, topic_id=identity, error_code=error)
+        for identity in dict.fromkeys(ids)
     ]
 
 
@@ -379,9 +382,9 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
     count = _partitions_of(context, topic)
     if count < 1:
         raise KafkaRefusal(Error.INVALID_PARTITIONS, f"{count} partitions: give 1 or more")
-    if any(one.name == POLICY and one.value is None for one in topic.configs):
+    if any(setting.name == POLICY and setting.value is None for setting in topic.configs):
         raise KafkaRefusal(Error.INVALID_CONFIG, f"{POLICY} is null: give a value, or leave it out")
-    settings = {one.name: one.value or "" for one in topic.configs}
+    settings = {setting.name: setting.value or "" for setting in topic.configs}
     topic_settings.check(settings)
     factor = declared_factor(topic, is_strict=context.settings.is_for_tests)
     mode = settings.get(MODE, "").strip().lower()
@@ -427,8 +430,10 @@ def _created(context: RequestContext, topic: Topic, count: int) -> NewTopicRespo
         num_partitions=count,
         replication_factor=topic.replication_factor,
         configs=[
-            NewTopicSetting(name=one.name, value=one.value, config_source=one.config_source)
-            for one in described_topic(context.settings, topic)
+            NewTopicSetting(
+                name=setting.name, value=setting.value, config_source=setting.config_source
+            )
+            for setting in described_topic(context.settings, topic)
             if permissions_of(context).allow(Action.SEE_SETTINGS, topic.name)
         ],
     )
@@ -462,7 +467,7 @@ async def delete_topics(
         return answer
 
     topics = request.topics or [TopicToDelete(name=name) for name in request.topic_names]
-    distinct = {(one.name, one.topic_id): one for one in topics}.values()
+    distinct = {(topic.name, topic.topic_id): topic for topic in topics}.values()
     return DeleteTopicsResponse(responses=await in_waves(delete, list(distinct), TOPICS_AT_ONCE))
 
 
@@ -540,7 +545,9 @@ async def _grow(context: RequestContext, topic: GrownTopic, dry_run: DryRun | No
         text = f"topic {topic.name} has {counted(count, 'partition')}; the number can only be increased"
         raise KafkaRefusal(Error.INVALID_PARTITIONS, text)
     if topic.assignments:
-        check_replicas([one.broker_ids for one in topic.assignments], topic.count - count)
+        check_replicas(
+            [assignment.broker_ids for assignment in topic.assignments], topic.count - count
+        )
     if dry_run is not None:
         await dry_run.admit(topic.name, topic.count)
     else:

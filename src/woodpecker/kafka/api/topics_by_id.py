@@ -30,10 +30,10 @@ _UNKNOWN = Error.UNKNOWN_TOPIC_ID, "no topic has this id"
 async def _current_topics(context: RequestContext, ids: Collection[bytes]) -> dict[bytes, Topic]:
     """Return the topics that have these ids now, even hidden ones. Raises: KafkaRefusal."""
     cluster, topics = context.brokers.cluster_id, all_topics(context)
-    vcids = {vcid_in(cluster, one) for one in ids} - {FOREIGN}
+    vcids = {vcid_in(cluster, identity) for identity in ids} - {FOREIGN}
     found = await topics.find(await context.topic_names.of_claimed(vcids, topics), for_offsets=True)
     by_id = {topic_id(cluster, topic.partitions[0].vcid): topic for topic in found}
-    return {one: by_id[one] for one in ids if one in by_id}
+    return {identity: by_id[identity] for identity in ids if identity in by_id}
 
 
 async def visible_topics(
@@ -89,7 +89,7 @@ class TopicsById:
 
     async def look_up(self, ids: Iterable[str]) -> None:
         """Find the ids that are not known yet, all at once."""
-        if missing := [one for one in dict.fromkeys(ids) if not self.knows(one)]:
+        if missing := [identity for identity in dict.fromkeys(ids) if not self.knows(identity)]:
             try:
                 await self._refresh(missing)
             except KafkaRefusal as refused:
@@ -144,6 +144,6 @@ class TopicsById:
                 self._found[identity] = _UNKNOWN
                 shared.pop(identity, None)
             else:
-                vcids = tuple(one.vcid for one in topic.partitions)
+                vcids = tuple(partition.vcid for partition in topic.partitions)
                 found = Identified(topic.name, vcids, context.runtime.monotonic_ms())
                 self._found[identity] = shared[identity] = found

@@ -158,13 +158,13 @@ def _producers(
     write, encoded = writer(wire.ActiveProducer, 0, is_flexible=True), []
     for first in range(0, len(states), PRODUCERS_A_STEP):
         parts: list[Part] = []
-        for one in (some := states[first : first + PRODUCERS_A_STEP]):
+        for state in (some := states[first : first + PRODUCERS_A_STEP]):
             producer = wire.ActiveProducer(
-                producer_id=one.producer,
-                producer_epoch=one.epoch,
-                last_sequence=one.last_sequence,
-                last_timestamp=one.last_ms,
-                current_txn_start_offset=one.open_offset,
+                producer_id=state.producer,
+                producer_epoch=state.epoch,
+                last_sequence=state.last_sequence,
+                last_timestamp=state.last_ms,
+                current_txn_start_offset=state.open_offset,
             )
             write(parts, producer)
         encoded.append(b"".join(parts))

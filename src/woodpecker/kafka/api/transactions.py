@@ -134,13 +134,13 @@ async def add_partitions(
         added = await _add_partitions(context, who, topics)
         return wire.AddPartitionsToTxnResponse(results_by_topic_v3_and_below=added)
     # Only Kafka's own brokers verify, and Kafka gives this error to anybody else.
-    if any(one.verify_only for one in request.transactions):
+    if any(transaction.verify_only for transaction in request.transactions):
         return wire.AddPartitionsToTxnResponse(error_code=Error.CLUSTER_AUTHORIZATION_FAILED)
     results = []
-    for one in request.transactions:
-        name = one.transactional_id
-        who = Holder(name, one.producer_id, one.producer_epoch)
-        added = await _add_partitions(context, who, one.topics)
+    for transaction in request.transactions:
+        name = transaction.transactional_id
+        who = Holder(name, transaction.producer_id, transaction.producer_epoch)
+        added = await _add_partitions(context, who, transaction.topics)
         results.append(wire.AddedTransactionResult(transactional_id=name, topic_results=added))
     return wire.AddPartitionsToTxnResponse(results_by_transaction=results)
 
@@ -157,10 +157,14 @@ async def _add_partitions(
     try:
         transactions = await transactions_for(context, name)
         found = await in_waves(partial(_locate, context, transactions), keys, LOCATED_AT_ONCE)
-        errors = {key: one for key, one in zip(keys, found, strict=True) if isinstance(one, Error)}
+        errors = {
+            key: outcome
+            for key, outcome in zip(keys, found, strict=True)
+            if isinstance(outcome, Error)
+        }
         error = Error.OPERATION_NOT_ATTEMPTED if errors else Error.NONE
         if keys and not errors:
-            participants = [one for one in found if isinstance(one, Participant)]
+            participants = [outcome for outcome in found if isinstance(outcome, Participant)]
             await transactions.add(who, participants, partial(_check_connection, context, who))
     except KafkaRefusal as refused:
         error = txn_error_of(context, name, refused, FENCED_VERSION)

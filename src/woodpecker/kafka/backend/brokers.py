@@ -135,7 +135,9 @@ class BrokerList:
 
         They learn of it from the coordinator. There may be none, so this gives up after ``NOTICE_MS``.
         """
-        if not any(one.addresses and one.node != self._node for one in self._known.brokers):
+        if not any(
+            broker.addresses and broker.node != self._node for broker in self._known.brokers
+        ):
             return
         runtime = self._env.runtime
         until_ms = runtime.monotonic_ms() + NOTICE_MS
@@ -249,7 +251,9 @@ async def withdraw(records: StreamRecords, node: str) -> None:
     """
     seen = await records.load(KAFKA_BROKERS)
     known = seen.record
-    if known is not None and any(one.node == node and one.addresses for one in known.brokers):
+    if known is not None and any(
+        broker.node == node and broker.addresses for broker in known.brokers
+    ):
         await records.change(
             KAFKA_BROKERS, lambda now: with_broker(now or known, node, ()), seen=seen
         )
@@ -263,4 +267,4 @@ def with_broker(
     number = numbers.get(node, max(numbers.values(), default=first_id - 1) + 1)
     others = [broker for broker in known.brokers if broker.node != node]
     mine = KafkaBroker(number=number, node=node, addresses=addresses)
-    return replace(known, brokers=tuple(sorted((*others, mine), key=lambda one: one.number)))
+    return replace(known, brokers=tuple(sorted((*others, mine), key=lambda broker: broker.number)))

@@ -155,11 +155,13 @@ class LedPartitions:
     def _forget_deleted(self) -> None:
         """Drop the partitions that are gone, whenever the number of known ones has doubled."""
         if len(self._known) >= self._most_known:
-            self._known = {key: one for key, one in self._known.items() if self._is_served(one)}
+            self._known = {
+                key: known for key, known in self._known.items() if self._is_served(known)
+            }
             self._most_known = 2 * len(self._known) + SPARE_KNOWN
             for led in self._led.values():
                 is_there = led.leader.sequenced.has_partition
-                for vcid in [one for one in led.partitions if not is_there(one)]:
+                for vcid in [index for index in led.partitions if not is_there(index)]:
                     led.partitions.pop(vcid).close()
 
     def _holder(self, channel: Channel | _Known) -> str:

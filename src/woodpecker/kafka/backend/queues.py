@@ -120,7 +120,9 @@ class ShareQueues:
                     raise
 
         if given and (wanted := set(vcids)):
-            topics = [one for one in await self._topics.list() if one.partitions[0].vcid in wanted]
+            topics = [
+                topic for topic in await self._topics.list() if topic.partitions[0].vcid in wanted
+            ]
             await in_waves(change_topic, topics, TOPICS_AT_ONCE)
 
     async def _store(self, group: str, changes: Mapping[str, str | None]) -> ShareGroupSettings:
@@ -163,9 +165,9 @@ class ShareQueues:
         found = {}
 
         async def describe(channel: Channel, index: int) -> None:
-            for one in (await self._ask(ListQueues(**_queue_fields(channel, group)))).queues:
-                lag = one.waiting + one.running + one.delayed
-                found[index] = QueueProgress(start=one.first, lag=lag, workers=one.workers)
+            for queue in (await self._ask(ListQueues(**_queue_fields(channel, group)))).queues:
+                lag = queue.waiting + queue.running + queue.delayed
+                found[index] = QueueProgress(start=queue.first, lag=lag, workers=queue.workers)
 
         await self._in_partitions(topic, vcid, describe)
         return found
@@ -222,8 +224,10 @@ class ShareQueues:
         found = _of_queue({name: value_of(self._defaults, name) for name in OF_QUEUES})
 
         async def copy(channel: Channel, _index: int) -> None:
-            for one in (await self._ask(ListQueues(**_queue_fields(channel, group)))).queues:
-                found.update({name: getattr(one, name) for name in QueueSettings.__struct_fields__})
+            for queue in (await self._ask(ListQueues(**_queue_fields(channel, group)))).queues:
+                found.update(
+                    {name: getattr(queue, name) for name in QueueSettings.__struct_fields__}
+                )
 
         await self._in_partitions(topic, vcid, copy, [0])
         return found

@@ -101,7 +101,9 @@ class QueueWorker:
         """Release the messages that ``take`` would return, without counting their delivery."""
         unsent, self._handouts = self._handouts, []
         if unsent and self._worker.ended is None:
-            self._worker.settle(Disposition.RELEASE, [(one.first, one.end) for one in unsent])
+            self._worker.settle(
+                Disposition.RELEASE, [(handout.first, handout.end) for handout in unsent]
+            )
 
     def take(self, *, whole_batches: bool, is_only: bool) -> Taken | None:
         """Return the messages that were locked since the last call, if there are any.
@@ -116,27 +118,31 @@ class QueueWorker:
         if whole_batches and last.chunk.record_batch is not None and last.deliveries == 1:
             self._queue.lock_rest(self._worker, last)
         # A lock may have expired while the fetch was waiting, and the message may have come again.
-        handouts = [one for one in self._handouts if self._worker.holds([(one.first, one.end)])]
-        handouts.sort(key=lambda one: (one.first, -one.deliveries))
+        handouts = [
+            handout
+            for handout in self._handouts
+            if self._worker.holds([(handout.first, handout.end)])
+        ]
+        handouts.sort(key=lambda handout: (handout.first, -handout.deliveries))
         self._handouts = []
         acquired: list[AcquiredRecords] = []
         records: list[Part] = []
         sent_end = 0
-        for one in handouts:
-            if acquired and one.first <= acquired[-1].last_offset:
+        for handout in handouts:
+            if acquired and handout.first <= acquired[-1].last_offset:
                 continue
-            if one.is_suspect:
+            if handout.is_suspect:
                 is_alone = is_only and self.is_reserved
-                self._worker.blame(one.first, Blame.EVERYTHING if is_alone else Blame.EXPIRY)
-            count = min(one.deliveries, INT16_MAX)
+                self._worker.blame(handout.first, Blame.EVERYTHING if is_alone else Blame.EXPIRY)
+            count = min(handout.deliveries, INT16_MAX)
             acquired.append(
                 AcquiredRecords(
-                    first_offset=one.first, last_offset=one.end - 1, delivery_count=count
+                    first_offset=handout.first, last_offset=handout.end - 1, delivery_count=count
                 )
             )
-            if one.first >= sent_end:
-                records += self._records_of(one)
-                sent_end = one.end if one.chunk.record_batch is None else one.chunk.end
+            if handout.first >= sent_end:
+                records += self._records_of(handout)
+                sent_end = handout.end if handout.chunk.record_batch is None else handout.chunk.end
         return Taken(records=records, acquired=acquired)
 
     def settle(
@@ -183,7 +189,7 @@ class QueueWorker:
 
     def _on_messages(self, handouts: Sequence[Handout]) -> None:
         self._handouts += handouts
-        count = sum([one.end - one.first for one in handouts])
+        count = sum([handout.end - handout.first for handout in handouts])
         # The credit is also used up when the next batch does not fit, which ends the fetch's wait.
         self._on_change(count, max(self._offered_bytes - self._worker.credit_bytes, 1))
 

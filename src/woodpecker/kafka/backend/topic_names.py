@@ -30,9 +30,9 @@ class TopicNames:
         """
         if not all(vcid in self._names for vcid in vcids):
             listed = {
-                one.vcid: topic.name
+                partition.vcid: topic.name
                 for topic in await topics.list(confirm=True)
-                for one in topic.partitions
+                for partition in topic.partitions
             }
             # A partition that is no longer listed never comes back.
             deleted = [vcid for vcid, name in self._names.items() if name == DELETED]
@@ -43,7 +43,9 @@ class TopicNames:
         """Do the same for vcids that a client names, which may not have been given out yet."""
         if not all(vcid in self._names for vcid in vcids):
             listed = await topics.list(confirm=True)
-            names = {one.vcid: topic.name for topic in listed for one in topic.partitions}
+            names = {
+                partition.vcid: topic.name for topic in listed for partition in topic.partitions
+            }
             is_full = len(self._names) > len(names) + SPARE_NAMES
             self._names = names if is_full else self._names | names
         return sorted({self._names.get(vcid, DELETED) for vcid in vcids} - {DELETED})

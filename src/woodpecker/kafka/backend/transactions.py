@@ -120,7 +120,7 @@ class LedTransactions:
         if not first:
             return {}
         answer = await participant.verify(self._transactions.peers, who, first)
-        return {one.vcid: answer for one in first}
+        return {added.vcid: answer for added in first}
 
     async def commit_offsets(
         self, who: Holder, group: str, offsets: Mapping[int, Committed], guard: Guard

@@ -73,13 +73,13 @@ class Acceptor:
         sockets = [bound.dup() for bound in server.sockets]
         server.close()
         try:
-            for one in sockets:
-                one.settimeout(0)
+            for sock in sockets:
+                sock.settimeout(0)
                 # Until a socket listens, another can bind the same address.
-                one.listen(BACKLOG)
+                sock.listen(BACKLOG)
         except OSError:
-            for one in sockets:
-                one.close()
+            for sock in sockets:
+                sock.close()
             raise
         self._names |= dict.fromkeys(sockets, name)
         return int(sockets[0].getsockname()[1])
@@ -101,15 +101,17 @@ class Acceptor:
 
     def resume(self) -> None:
         """Listen again after ``refuse``. Repeat this, in case another program has had a port."""
-        for one in list(self._closed):
+        for closed in list(self._closed):
             try:
-                listener = socket.create_server(one.address, family=one.family, backlog=BACKLOG)
+                listener = socket.create_server(
+                    closed.address, family=closed.family, backlog=BACKLOG
+                )
             except OSError as error:
                 self._warn(f"{error.strerror}. Stop the program that uses this member's port")
                 continue
             listener.settimeout(0)
-            self._closed.remove(one)
-            self._names[listener] = one.name
+            self._closed.remove(closed)
+            self._names[listener] = closed.name
             self._watch(listener)
 
     async def close(self) -> None:

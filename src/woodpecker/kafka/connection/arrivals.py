@@ -58,9 +58,13 @@ class Arrivals:
 
     def _drop_abandoned(self) -> None:
         line = self._line
-        gone = {one for one in hung_up_among(one.sock for one in line) if not _may_produce(one)}
+        gone = {
+            hung_up
+            for hung_up in hung_up_among(arrival.sock for arrival in line)
+            if not _may_produce(hung_up)
+        }
         if gone:
-            kept = [one for one in line if one.sock not in gone]
+            kept = [arrival for arrival in line if arrival.sock not in gone]
             line.clear()
             line.extend(kept)
             for sock in gone:

@@ -314,7 +314,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Return the memory of the responses once all have left, and watch the client until then."""
         if self._is_writable:
             self._memory.stalls.unwatch(self._drop_unread)
-            if self._is_lost or not any(type(one) is Call and one.frame for one in self._started):
+            if self._is_lost or not any(
+                type(call) is Call and call.frame for call in self._started
+            ):
                 self._responses.sent()
         elif self._transport is not None:
             held_in, progress = self._responses.held_in, partial(unsent_bytes, self._transport)

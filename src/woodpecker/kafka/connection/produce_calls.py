@@ -108,7 +108,9 @@ def call_of(request: Request, body: ProduceRequest, size: int) -> ProduceCall:
         header, body.acks, body.transactional_id, names, topics, is_plain and bool(names)
     )
     if request.version >= TOPIC_ID_VERSION:
-        envelope.ids = [one.topic_id.hex() for one in body.topic_data for _ in one.partition_data]
+        envelope.ids = [
+            data.topic_id.hex() for data in body.topic_data for _ in data.partition_data
+        ]
         envelope.is_plain = False
     return ProduceCall(envelope, request.correlation, batches, size + OVERHEAD_BYTES)
 
@@ -166,7 +168,9 @@ def _ends_before_records(envelope: memoryview) -> bool:
     except Malformed:
         return False
     assert isinstance(body, ProduceRequest)
-    return [one.records for topic in body.topic_data for one in topic.partition_data] == [b""]
+    return [
+        partition.records for topic in body.topic_data for partition in topic.partition_data
+    ] == [b""]
 
 
 def _success_of(envelope: Envelope) -> Success | None:

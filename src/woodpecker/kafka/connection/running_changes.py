@@ -20,28 +20,28 @@ _ANYTHING = None
 def _deleted_records(request: records_api.DeleteRecordsRequest) -> Iterable[Hashable]:
     # A deletion up to the end must not find the records of a later Produce request.
     return [
-        (topic.name, one.partition_index) if one.offset >= 0 else _ANYTHING
+        (topic.name, partition.partition_index) if partition.offset >= 0 else _ANYTHING
         for topic in request.topics
-        for one in topic.partitions
+        for partition in topic.partitions
     ]
 
 
 def _deleted_topics(request: topics_api.DeleteTopicsRequest) -> Iterable[Hashable]:
-    return [*request.topic_names, *(one.name or _ANYTHING for one in request.topics)]
+    return [*request.topic_names, *(topic.name or _ANYTHING for topic in request.topics)]
 
 
 def _deleted_offsets(request: groups_api.OffsetDeleteRequest) -> Iterable[Hashable]:
     return [
-        (request.group_id, topic.name, one.partition_index)
+        (request.group_id, topic.name, partition.partition_index)
         for topic in request.topics
-        for one in topic.partitions
+        for partition in topic.partitions
     ]
 
 
 def _named_topics(
     request: topics_api.CreateTopicsRequest | topics_api.CreatePartitionsRequest,
 ) -> Iterable[Hashable]:
-    return [one.name for one in request.topics]
+    return [topic.name for topic in request.topics]
 
 
 def _configured(
@@ -49,8 +49,10 @@ def _configured(
 ) -> Iterable[Hashable]:
     # A broker's settings are the defaults of all topics.
     return [
-        (one.resource_type, one.resource_name) if one.resource_type != BROKER else _ANYTHING
-        for one in request.resources
+        (resource.resource_type, resource.resource_name)
+        if resource.resource_type != BROKER
+        else _ANYTHING
+        for resource in request.resources
     ]
 
 

@@ -55,32 +55,36 @@ class StalledProducers:
         # A producer that looked for its coordinator may have dropped the connection with the mark.
         recent_ms = now_ms - DEPARTURE_MS if is_likely else now_ms
         looking = [
-            one
-            for one in idle_ms
-            if one.session.lacks_coordinator or one.session.txn_lookup_ms > recent_ms
+            connection
+            for connection in idle_ms
+            if connection.session.lacks_coordinator or connection.session.txn_lookup_ms > recent_ms
         ]
         suspects = {*self._woken_ms, *map(_client, looking)}
         # A stalled producer connects to its coordinator again, but sends no request there.
         to_coordinator = [
-            one
-            for one in idle_ms
-            if one.session.has_added_offsets
-            or (not one.session.was_admitted and _client(one) in suspects)
+            connection
+            for connection in idle_ms
+            if connection.session.has_added_offsets
+            or (not connection.session.was_admitted and _client(connection) in suspects)
         ]
 
-        def is_due(one: Connection) -> bool:
-            is_early = has_departed or (has_started and not one.session.has_new_producer)
-            return idle_ms[one] > (LIKELY_STALL_MS if is_early else STALL_MS)
+        def is_due(connection: Connection) -> bool:
+            is_early = has_departed or (has_started and not connection.session.has_new_producer)
+            return idle_ms[connection] > (LIKELY_STALL_MS if is_early else STALL_MS)
 
         closed, ordinary = list(filter(is_due, to_coordinator)), []
-        self._woken_ms |= {_client(one): now_ms for one in closed if one.session.has_added_offsets}
+        self._woken_ms |= {
+            _client(connection): now_ms
+            for connection in closed
+            if connection.session.has_added_offsets
+        }
         reachable = set(map(_client, to_coordinator))
-        for one in filter(is_due, looking):
-            if one.session.lacks_coordinator and _client(one) not in reachable:
-                closed.append(one)
+        for connection in filter(is_due, looking):
+            if connection.session.lacks_coordinator and _client(connection) not in reachable:
+                closed.append(connection)
             # After a start, the other brokers may be this member's workers, which do the same.
             elif not has_started:
-                ordinary.append(one)
+                ordinary.append(connection)
         return closed, ordinary
 
 

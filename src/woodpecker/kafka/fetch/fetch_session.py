@@ -112,8 +112,8 @@ class FetchSession:
         return changed
 
     def _add(self, named: Rows[FetchTopic]) -> None:
-        for one in filter(_ROWS, map(named.read, named.encoded)):
-            name, rows = one.topic, cast("Rows[FetchPartition]", one.partitions)
+        for wanted in filter(_ROWS, map(named.read, named.encoded)):
+            name, rows = wanted.topic, cast("Rows[FetchPartition]", wanted.partitions)
             topic = self._topics.get(name) or self._topics.setdefault(name, _Topic(name, rows))
             topic.key = next(self._keys)
             for row in rows.encoded:

@@ -378,7 +378,7 @@ class RunningGroup:
             self._gather_from(now_ms)
             await self._write(functools.partial(self.log.record, self.name, record.generation))
         await self._reply_to_all(
-            (one.call, one.answer) for one in effects if isinstance(one, Reply)
+            (effect.call, effect.answer) for effect in effects if isinstance(effect, Reply)
         )
 
     async def _write(self, act: Callable[[], Awaitable[None]]) -> None:
@@ -456,7 +456,7 @@ class GroupCoordinator:
     def _sweep(self, running: dict[str, RunningGroup]) -> None:
         """Drop idle groups now and then, so that names that were only looked up use no memory."""
         if len(running) >= self._sweep_at:
-            for name in [name for name, one in running.items() if not one.is_running]:
+            for name in [name for name, group in running.items() if not group.is_running]:
                 del running[name]
             self._sweep_at = max(SWEEP_COUNT, 2 * len(running))
 

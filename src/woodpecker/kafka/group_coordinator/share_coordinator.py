@@ -141,7 +141,9 @@ class RunningShareGroup:
 
     def as_consumers(self) -> tuple[LiveGroup, StoredGroup]:
         """Return the group in the form in which ``GroupAccess`` judges it."""
-        return as_consumers(self.state.members, [one.vcid for one in self.stored.topics.values()])
+        return as_consumers(
+            self.state.members, [topic.vcid for topic in self.stored.topics.values()]
+        )
 
     async def open_queues(self, topics: Sequence[MatchedTopic], wait_ms: float) -> bool:
         """Bring the queues of these topics up to date, and return whether that was done in time.

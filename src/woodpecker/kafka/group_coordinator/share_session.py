@@ -80,7 +80,7 @@ class ShareSession:
 
     def detach_ended(self) -> None:
         """Detach from the partitions whose locks are gone, for example with their leader."""
-        for key in [key for key, one in self.attached.items() if one.ended is not None]:
+        for key in [key for key, partition in self.attached.items() if partition.ended is not None]:
             self.detach(key)
 
     def tidy(self) -> None:

@@ -133,7 +133,8 @@ class TopicMatcher:
             nodes = await zones_of_nodes()
             known.zones = {
                 topic.partitions[0].vcid: TopicZones(
-                    tuple(nodes.get(one.leader, "") for one in topic.partitions), known.started_ms
+                    tuple(nodes.get(partition.leader, "") for partition in topic.partitions),
+                    known.started_ms,
                 )
                 for topic in (found.described if nodes else ())
             }
@@ -141,7 +142,7 @@ class TopicMatcher:
 
     async def close(self) -> None:
         """Cancel the lookups that are still running."""
-        await cancel_and_wait(*(one.task for one in self._lookups.values()))
+        await cancel_and_wait(*(lookup.task for lookup in self._lookups.values()))
 
 
 async def _look_up(names: tuple[str, ...], pattern: str, topics: Topics) -> _Found | KafkaRefusal:
@@ -149,14 +150,16 @@ async def _look_up(names: tuple[str, ...], pattern: str, topics: Topics) -> _Fou
     try:
         if pattern:
             matches, named, listed = matcher(pattern), set(names), await topics.list()
-            found = [one for one in listed if one.name in named or matches(one.name)]
+            found = [topic for topic in listed if topic.name in named or matches(topic.name)]
             examined, missing = len(listed), 0
         else:
             found = list(await topics.find(names))
             examined, missing = len(found), len(names) - len(found)
     except KafkaRefusal as refused:
         return refused
-    matched = sorted((one.name, one.partitions[0].vcid, len(one.partitions)) for one in found)
+    matched = sorted(
+        (topic.name, topic.partitions[0].vcid, len(topic.partitions)) for topic in found
+    )
     return _Found(
         matched, found, KEPT_MS_PER_TOPIC * examined + KEPT_MS_PER_MISSING_TOPIC * missing
     )

@@ -52,7 +52,9 @@ def _pools(members: Sequence[GroupMember]) -> _Pools:
         grouped[tuple(subscriptions[vcid])].append([(vcid, at) for at in range(counts[vcid])])
     positions = list(alike.values())
     return {
-        tuple(members[at].id for at in sorted(at for one in numbers for at in positions[one])): pool
+        tuple(
+            members[at].id for at in sorted(at for index in numbers for at in positions[index])
+        ): pool
         for numbers, pool in grouped.items()
     }
 
@@ -85,11 +87,11 @@ def _uniformly(members: Sequence[GroupMember], pools: _Pools, locality: Locality
     for subscribers in sorted(pools, key=len):
         kept: _Shares = {member: [] for member in subscribers}
         free: list[Partition] = []
-        for partition in (one for topic in pools[subscribers] for one in topic):
+        for partition in (key for topic in pools[subscribers] for key in topic):
             kept.get(owners.get(partition, ""), free).append(partition)
         for member, partitions in kept.items():
             # Members give up their last partitions first. Those should be remote, and of many topics.
-            partitions.sort(key=lambda one: (not locality.is_local(one, member), one[1]))
+            partitions.sort(key=lambda place: (not locality.is_local(place, member), place[1]))
             loads[member] += len(partitions)
         held.append((kept, free))
     for kept, free in held:

@@ -121,9 +121,9 @@ def restored(
         epoch=stored.epoch,
         members=stored.members,
         target=assign(members),
-        session_ends_ms={one.id: now_ms + session_ms for one in members},
+        session_ends_ms={member.id: now_ms + session_ms for member in members},
         release_by_ms={
-            one.id: now_ms + one.rebalance_timeout_ms for one in members if one.revoking
+            member.id: now_ms + member.rebalance_timeout_ms for member in members if member.revoking
         },
     )
 
@@ -145,7 +145,9 @@ def state_of(group: Consumers) -> str:
     if not group.members:
         return "Empty"
     members = group.members.values()
-    is_stable = all(one.assigned == group.target[one.id] and not one.revoking for one in members)
+    is_stable = all(
+        member.assigned == group.target[member.id] and not member.revoking for member in members
+    )
     return "Stable" if is_stable else "Reconciling"
 
 
@@ -208,7 +210,9 @@ class ConsumerRules:
             results.append(self._take(event))
         if self._needs_target:
             self._retarget()
-        answers = [one if isinstance(one, Answer) else self._move(one) for one in results]
+        answers = [
+            result if isinstance(result, Answer) else self._move(result) for result in results
+        ]
         return self._changes, answers
 
     def renew(self, event: Heartbeat, now_ms: float) -> Answer | None:
@@ -305,7 +309,9 @@ class ConsumerRules:
     def _subscribe(self, member: GroupMember) -> None:
         """Note a new subscription, whose lookup may be the first to have found a topic."""
         self._expected.pop(member.id, None)
-        self._topic_changes |= {one[0]: one for one in member.topics if one not in self._topics}
+        self._topic_changes |= {
+            topic[0]: topic for topic in member.topics if topic not in self._topics
+        }
         self._needs_target = True
 
     def _retarget(self) -> None:
@@ -360,7 +366,7 @@ class ConsumerRules:
         elif member.assigned == target:
             return member
         if surplus := set(member.assigned).difference(target):
-            kept = tuple(one for one in member.assigned if one not in surplus)
+            kept = tuple(partition for partition in member.assigned if partition not in surplus)
             return structs.replace(member, assigned=kept, revoking=tuple(sorted(surplus)))
         assigned = self.available(member, target)
         if assigned == member.assigned:
@@ -384,8 +390,10 @@ class ConsumerRules:
         if member.id in self._expected:
             # Its user may not be allowed to read the other topics [C654].
             readable = {vcid for _, vcid, _ in member.topics}
-            target = tuple(one for one in target if one[0] in readable)
-        return tuple(one for one in target if self._owners.get(one, member.id) == member.id)
+            target = tuple(partition for partition in target if partition[0] in readable)
+        return tuple(
+            partition for partition in target if self._owners.get(partition, member.id) == member.id
+        )
 
     def _answer(self, member: GroupMember, *, tells_assignment: bool) -> Answer:
         group = self.group

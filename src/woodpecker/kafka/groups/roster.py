@@ -68,7 +68,11 @@ class Roster:
     def common_protocols(self, without: LiveMember | None = None) -> set[str]:
         """Return the protocols that all members support, ignoring those with unknown protocols."""
         own = None if without is None else _names(without)
-        lists = [one for one, count in self._preferences.items() if one and count > (one == own)]
+        lists = [
+            protocols
+            for protocols, count in self._preferences.items()
+            if protocols and count > (protocols == own)
+        ]
         return set(lists[0]).intersection(*lists) if lists else set()
 
     def chosen_protocol(self) -> str:

@@ -59,6 +59,6 @@ def as_consumers(
     members: Mapping[str, GroupMember], vcids: Iterable[int]
 ) -> tuple[LiveGroup, StoredGroup]:
     """Show a share group as a consumer group, so that the same permissions apply to both."""
-    target = {key: one.assigned for key, one in members.items()}
+    target = {key: member.assigned for key, member in members.items()}
     offsets = tuple((vcid, Committed(offset=0, leader_epoch=-1, metadata="")) for vcid in vcids)
     return as_classic(Consumers(members=members, target=target)), StoredGroup(offsets=offsets)

@@ -46,7 +46,9 @@ _UNITS_MS = (86_400_000, 3_600_000, 60_000, 1_000)
 
 def with_defaults(defaults: Mapping[str, str]) -> dict[str, Setting]:
     """Return ``SETTINGS`` with the defaults that a broker has."""
-    return SETTINGS | {name: replace(SETTINGS[name], default=one) for name, one in defaults.items()}
+    return SETTINGS | {
+        name: replace(SETTINGS[name], default=default) for name, default in defaults.items()
+    }
 
 
 def value_of(settings: Mapping[str, str], name: str) -> str:

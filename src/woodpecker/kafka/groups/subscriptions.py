@@ -72,7 +72,7 @@ def as_classic(group: Consumers) -> LiveGroup:
         generation=group.epoch,
         protocol_type=CONSUMER,
         protocol=assignor,
-        members={key: _classic_member(one, assignor) for key, one in group.members.items()},
+        members={key: _classic_member(member, assignor) for key, member in group.members.items()},
     )
 
 
@@ -121,7 +121,7 @@ def partitions_in(assignment: bytes) -> list[tuple[str, int]]:
         topics = decode(_Assignment, 0, memoryview(assignment)).topics
     except Malformed:
         return []
-    return sorted((one.topic, index) for one in topics for index in one.partitions)
+    return sorted((topic.topic, index) for topic in topics for index in topic.partitions)
 
 
 def known_topics(member: LiveMember) -> frozenset[str]:
@@ -134,7 +134,7 @@ def known_topics(member: LiveMember) -> frozenset[str]:
 def with_watched_topics(restored: LiveGroup) -> LiveGroup:
     """Watch the topics for a static leader, which may have returned under the last coordinator."""
     leader = restored.members.get(restored.leader)
-    is_whole = all(one.assignment is not None for one in restored.members.values())
+    is_whole = all(member.assignment is not None for member in restored.members.values())
     if leader is None or not leader.instance or not is_whole:
         return restored
     return replace(restored, watched=subscribed_topics(restored))
@@ -143,12 +143,16 @@ def with_watched_topics(restored: LiveGroup) -> LiveGroup:
 def subscribed_topics(group: LiveGroup) -> tuple[str, ...]:
     """Return the topics that the members of a group of consumers are known to read, in order."""
     members = group.members.values() if group.protocol_type == CONSUMER else ()
-    return tuple(sorted({name for one in members for name in known_topics(one)}))
+    return tuple(sorted({name for member in members for name in known_topics(member)}))
 
 
 def assigned_partitions(group: LiveGroup) -> set[tuple[str, int]]:
     """Return the topics and indexes that are assigned to any member of a group of consumers."""
-    return {part for one in group.members.values() for part in partitions_in(one.assignment or b"")}
+    return {
+        part
+        for member in group.members.values()
+        for part in partitions_in(member.assignment or b"")
+    }
 
 
 def is_subscribed(group: LiveGroup, topic: str) -> bool:

@@ -31,12 +31,12 @@ def expected_after(
     """Return the topics that members are expected to find, where those are not their own yet."""
     results: dict[tuple[tuple[str, ...], str, Topics], Topics] = {}
     after = {}
-    for one in members:
-        key = one.names, one.pattern, expected.get(one.id, one.topics)
+    for member in members:
+        key = member.names, member.pattern, expected.get(member.id, member.topics)
         if (topics := results.get(key)) is None:
             topics = results[key] = _changed(*key, changes, matches)
-        if topics != one.topics:
-            after[one.id] = topics
+        if topics != member.topics:
+            after[member.id] = topics
     return after
 
 

@@ -50,10 +50,10 @@ def declared_factor(topic: NewTopic, *, is_strict: bool) -> int:
             f"{len(assigned)} with {listed} replicas: give -1 for both, or leave the list out"
         )
         raise KafkaRefusal(Error.INVALID_REQUEST, text)
-    if sorted(one.partition_index for one in assigned) != list(range(len(assigned))):
+    if sorted(assignment.partition_index for assignment in assigned) != list(range(len(assigned))):
         text = f"the list of replicas must name each of the partitions 0 to {len(assigned) - 1}"
         raise KafkaRefusal(Error.INVALID_REPLICA_ASSIGNMENT, text)
-    check_replicas([one.broker_ids for one in assigned], len(assigned))
+    check_replicas([assignment.broker_ids for assignment in assigned], len(assigned))
     return bounded(listed)
 
 

@@ -141,6 +141,6 @@ def _encoded_ranges(version: int) -> Encoded:
     offered = (APIS | REFUSED).values()
     for api in offered:
         first = api.first if api.offered is None else api.offered
-        one = ApiRange(api_key=api.key, min_version=first, max_version=api.last)
-        parts += encode(one, version, is_flexible=is_flexible)
+        api_range = ApiRange(api_key=api.key, min_version=first, max_version=api.last)
+        parts += encode(api_range, version, is_flexible=is_flexible)
     return Encoded(len(offered), (b"".join(parts),))

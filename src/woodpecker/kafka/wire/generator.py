@@ -78,7 +78,7 @@ def _length_code(layout: Sized | Array) -> str:
 def _row_bytes(layout: Layout) -> int:
     """Return the size of a message that has only numbers, and 0 for any other layout."""
     fields = layout.fields.values() if isinstance(layout, Message) else ()
-    codes = [one.code for one in fields if isinstance(one, Number)]
+    codes = [field.code for field in fields if isinstance(field, Number)]
     return struct.calcsize(">" + "".join(codes)) if len(codes) == len(fields) else 0
 
 
@@ -168,7 +168,7 @@ class _Reader:
         return name
 
     def _message(self, message: Message) -> str:
-        values = [f"{name}={self._value(one, name)}" for name, one in message.fields.items()]
+        values = [f"{name}={self._value(field, name)}" for name, field in message.fields.items()]
         if self._is_flexible:
             self._skip_tags()
         return f"{self.source.constant(message.cls.__name__, message.cls)}({', '.join(values)})"
@@ -289,7 +289,7 @@ class _Reader:
 def _row_reader(row: Message) -> _Source:
     """Generate ``read(data)`` for a message of numbers, whose size is known to be right."""
     source, names = _Source("data"), list(row.fields)
-    codes = "".join(one.code for one in row.fields.values() if isinstance(one, Number))
+    codes = "".join(field.code for field in row.fields.values() if isinstance(field, Number))
     source.add(f"{', '.join(names)}, = {source.packer(codes, 'unpack')}(data)")
     values = ", ".join(f"{name}={name}" for name in names)
     source.add(f"return {source.constant(row.cls.__name__, row.cls)}({values})")

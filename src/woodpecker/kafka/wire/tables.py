@@ -120,14 +120,16 @@ def layout_of(cls: type, version: int) -> Message:
 
 def members(cls: type, version: int) -> list[str]:
     """Return the names of the fields that this version has, in wire order."""
-    versions = {one.name: one.metadata.get("versions", (0, 99)) for one in fields(cls)}
+    versions = {spec.name: spec.metadata.get("versions", (0, 99)) for spec in fields(cls)}
     return [name for name, (first, last) in versions.items() if first <= version <= last]
 
 
 def _layout(hint: Any, version: int) -> Layout:  # noqa: ANN401  any type annotation
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin in (Union, types.UnionType):
-        inner = _layout(next(one for one in arguments if one is not type(None)), version)
+        inner = _layout(
+            next(argument for argument in arguments if argument is not type(None)), version
+        )
         assert not isinstance(inner, Number), f"{hint} has no encoding for None"
         return replace(inner, is_nullable=True)
     if origin is Annotated and arguments[1] == STAYS_ENCODED:

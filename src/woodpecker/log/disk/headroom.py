@@ -17,7 +17,7 @@ SET_ASIDE_FILE = "freeing-reserve"
 
 def measure_disk(path: Path) -> DiskSpace:
     """Measure the disk for a file, which need not exist yet. Raises: OSError."""
-    usage = shutil.disk_usage(next((one for one in path.parents if one.exists()), path))
+    usage = shutil.disk_usage(next((parent for parent in path.parents if parent.exists()), path))
     return DiskSpace(
         total_bytes=usage.total, free_bytes=usage.free, headroom_bytes=headroom_of(usage.total)
     )

@@ -265,7 +265,7 @@ class _Export:
 
     async def _reuse(self, output: Output, segment: Segment, earlier: Earlier) -> None:
         """Take over the blocks of an earlier export, and continue in ``segment`` where it ends."""
-        kept = [one for one in earlier.segments if one.id >= self._next_segment]
+        kept = [old for old in earlier.segments if old.id >= self._next_segment]
         last = kept[-1]
         assert last.end is not None
         if (kept[0].base_seq, kept[0].prev_digest) != (self._next_seq, self._digest):
@@ -404,7 +404,11 @@ class _Export:
         prefix = keys.objects_prefix(self._log_id)
         count = 0
         async for page in objects.list(prefix):
-            new = [one for one in page if not output.reuse_object(one.key[len(prefix) :], one)]
+            new = [
+                listed
+                for listed in page
+                if not output.reuse_object(listed.key[len(prefix) :], listed)
+            ]
             count += len(page) - len(new)
             loads = (
                 PrefetchLoad(size_bytes=info.size, start=partial(_load_object, objects, info))
@@ -475,7 +479,9 @@ class _Export:
                 kept = records.decode_snapshots(stored.cursor.data)
             except (Corrupt, InvalidRequest):  # an ordinary cursor, or one of a newer version
                 continue
-            intact = tuple([one for one in kept if await self._is_intact(output, replica, one)])
+            intact = tuple(
+                [snapshot for snapshot in kept if await self._is_intact(output, replica, snapshot)]
+            )
             if snapshots.can_restore(intact, replica, output.digests, output.earliest):
                 continue
             now = (await cursors_of(self._env).load(self._log_id, stored.name)).cursor
@@ -490,9 +496,11 @@ class _Export:
             )
             output.damage.append(Corrupt(text, where=self._name))
 
-    async def _is_intact(self, output: Output, replica: str, one: snapshots.StoredSnapshot) -> bool:
+    async def _is_intact(
+        self, output: Output, replica: str, snapshot: snapshots.StoredSnapshot
+    ) -> bool:
         """Check the copy of a snapshot. Its digest spans all parts, so they are read once more."""
-        names, digest = snapshots.part_names(replica, one), Checksum()
+        names, digest = snapshots.part_names(replica, snapshot), Checksum()
         if all(output.checked.get(name) for name in names):
             return True
         objects = LogObjects(self._env, self._name, self._log_id)
@@ -504,9 +512,9 @@ class _Export:
             if records.digest_of(data) != output.digests.get(name):
                 return False
             digest.update(data)
-        if digest.hex == one.digest:
+        if digest.hex == snapshot.digest:
             output.checked.update(dict.fromkeys(names, (0,)))
-        return digest.hex == one.digest
+        return digest.hex == snapshot.digest
 
     async def _write_cursors(self, output: Output, cursors: list[StoredCursor]) -> int:
         for stored in cursors:

@@ -95,5 +95,5 @@ def parse(key: str) -> NoteKey | None:
     found = _NOTE.match(key)
     if found is None:
         return None
-    segment, seq, number = (int(one or 0) for one in found.group(2, 3, 4))
+    segment, seq, number = (int(digits or 0) for digits in found.group(2, 3, 4))
     return NoteKey(key, found[1].partition("-")[0], segment, seq, number, found[5] or "")

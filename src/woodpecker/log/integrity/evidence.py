@@ -145,7 +145,11 @@ class Search:
     async def for_deleted_data(self) -> None:
         """Find the seals and trims that the manifest shows as due, but that have been carried out."""
         manifest = self._manifest
-        uploaded = {one.number: one.where for one in self.found if one.stage is Stage.UPLOADED}
+        uploaded = {
+            evidence.number: evidence.where
+            for evidence in self.found
+            if evidence.stage is Stage.UPLOADED
+        }
         for segment in manifest.segments:
             # Nodes prove this with their floors.
             is_due = segment.state is State.CLOSED and segment.kind is not Kind.QUORUM

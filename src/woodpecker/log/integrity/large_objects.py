@@ -33,7 +33,7 @@ def is_large(size_bytes: int) -> bool:
 def in_parts(runtime: Runtime, read: ReadRange, size_bytes: int) -> AsyncIterator[Buffer]:
     """Yield an object's bytes in order, and read ahead. The caller closes the iterator."""
     ranges = ((at, min(PART_BYTES, size_bytes - at)) for at in range(0, size_bytes, PART_BYTES))
-    loads = (PrefetchLoad(size_bytes=one[1], start=partial(read, *one)) for one in ranges)
+    loads = (PrefetchLoad(size_bytes=span[1], start=partial(read, *span)) for span in ranges)
     return in_order(runtime, loads, max_loads=PARTS_AT_ONCE, max_bytes=PARTS_AT_ONCE * PART_BYTES)
 
 

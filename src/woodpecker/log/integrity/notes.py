@@ -122,7 +122,7 @@ def possible_moves(manifest: Manifest) -> dict[str, Manifest]:
         for storage in range(len(manifest.storages))
         for mode in Kind
     )
-    return {notes.moved(one): one for one in moved}
+    return {notes.moved(old): old for old in moved}
 
 
 async def rewrite_note(env: Stores, key: str, manifest: Manifest) -> None:
@@ -151,7 +151,7 @@ async def name_notes(env: Stores, prefix: str) -> dict[str, str]:
 async def complete_anchor(env: Stores, manifest: Manifest, listed: Sequence[notes.NoteKey]) -> None:
     """Note the last trim if an older version has left that out, and delete outdated notes of trims."""
     objects = env.adapters.objects("")
-    anchors = sorted(one.key for one in listed if one.kind == notes.ANCHOR)
+    anchors = sorted(note.key for note in listed if note.kind == notes.ANCHOR)
     key = notes.anchor(manifest)
     is_missing = manifest.anchor.first_segment > 0 and key > max(anchors, default="")
     if is_missing and await try_note(env, key, manifest):

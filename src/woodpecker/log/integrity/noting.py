@@ -57,7 +57,9 @@ async def note_log(env: Environment, name: str) -> None:
 async def noted_journals(env: Environment) -> list[Member]:
     """Return the journals that the bucket remembers. Raises: Unavailable."""
     pages = env.adapters.objects("").list(notes.JOURNALS)
-    return [one async for page in pages for info in page if (one := notes.noted_journal(info.key))]
+    return [
+        member async for page in pages for info in page if (member := notes.noted_journal(info.key))
+    ]
 
 
 async def note_journals(env: Environment) -> None:
@@ -71,13 +73,13 @@ async def note_journals(env: Environment) -> None:
     for stored in await NodeRecords(env.catalog.store, env.runtime).all():
         record = stored.record
         member = Member(node=record.node, incarnation=record.incarnation)
-        outdated = [one for one in noted if one.node == record.node]
+        outdated = [journal for journal in noted if journal.node == record.node]
         if record.state is not NodeState.FORGOTTEN:
-            outdated = [one for one in outdated if one != member]
+            outdated = [journal for journal in outdated if journal != member]
             if member not in noted:
                 await write_note(env, notes.journal(member), None)
         if outdated:
-            await env.adapters.objects("").delete([notes.journal(one) for one in outdated])
+            await env.adapters.objects("").delete([notes.journal(journal) for journal in outdated])
 
 
 async def note_journals_patiently(env: Environment) -> None:

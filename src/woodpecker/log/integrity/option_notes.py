@@ -39,7 +39,7 @@ _log = logging.getLogger("woodpecker.background")
 
 def newest_options(listed: Iterable[notes.NoteKey]) -> notes.NoteKey | None:
     """Return the last note of options. Without one, the note of the log's name has them."""
-    return max((one for one in listed if one.kind == notes.OPTIONS), default=None)
+    return max((note for note in listed if note.kind == notes.OPTIONS), default=None)
 
 
 async def list_options(env: Stores, log_id: str) -> list[notes.NoteKey]:
@@ -136,7 +136,7 @@ async def _note(env: Stores, log: Manifest) -> None:
         ):
             raise Conflict(f"the options of log {log.name!r} changed while they were being noted")
     # The last but one stays, so that a listing that misses the newest note does not find none.
-    if outdated := sorted(one.key for one in listed if one.number < number)[:-1]:
+    if outdated := sorted(note.key for note in listed if note.number < number)[:-1]:
         await env.adapters.objects("").delete(outdated)
 
 

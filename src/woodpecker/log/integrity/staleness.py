@@ -138,7 +138,7 @@ class StalenessGuard:
         if (noted := await read_note(self._env, key)) is None:
             return None
         search = await self.search(noted)
-        is_imported = any(one.stage is Stage.IMPORTED for one in search.found)
+        is_imported = any(evidence.stage is Stage.IMPORTED for evidence in search.found)
         if is_imported or not staleness.is_reservation(noted):
             await self._judge(noted, search)
             return search

@@ -104,8 +104,8 @@ async def verify_log(
             intact, damaged = await verify_snapshots(env, name, log_id)
             of_channels = await SnapshotLog(env, name, log_id).verify()
             intact, damaged = (*intact, *of_channels[0]), (*damaged, *of_channels[1])
-            for one in damaged:
-                env.observer.event(Event.CORRUPT, log=name, where=str(one))
+            for snapshot in damaged:
+                env.observer.event(Event.CORRUPT, log=name, where=str(snapshot))
             return replace(report, snapshots=intact, damaged_snapshots=damaged)
         except Corrupt as error:
             if is_damage(error):

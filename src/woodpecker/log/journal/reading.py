@@ -137,8 +137,8 @@ class Reading:
     def stop(self, error: Unavailable) -> None:
         """Fail all waiting readers with ``error``."""
         waits, self._waits = self._waits, {}
-        for each in waits.values():
-            for wait in each:
+        for waiting in waits.values():
+            for wait in waiting:
                 wait.stop()
                 wait.responder.reply(by_error(error))
 

@@ -192,9 +192,9 @@ class EtcdMetadata:
         with suppress(StoreRefused):
             for _ in range(SEARCHED_PAGES):
                 request = pb.RangeRequest(key=start, range_end=b"\0", limit=1000, keys_only=True)
-                if not (page := [one.key for one in (await self._range(request)).kvs]):
+                if not (page := [pair.key for pair in (await self._range(request)).kvs]):
                     break
-                for key in (one for one in page if one.endswith(METADATA_MARKER.encode())):
+                for key in (listed for listed in page if listed.endswith(METADATA_MARKER.encode())):
                     found = (await self._range(pb.RangeRequest(key=key))).kvs
                     if found and _store_id(found[0].value) == store_id:
                         return key.decode(errors="replace")
@@ -242,7 +242,9 @@ class EtcdMetadata:
         key = self._key(METADATA_MARKER)
         reply = await self._connection.search(key)
         if reply.kvs and (ours := _store_id(reply.kvs[0].value)):
-            self._connection.marker = Marker(key=key, is_ours=lambda one: _store_id(one) == ours)
+            self._connection.marker = Marker(
+                key=key, is_ours=lambda marker: _store_id(marker) == ours
+            )
             await self._connection.compare()
             if self._connection.strangers:
                 return await self._range(pb.RangeRequest(key=key))

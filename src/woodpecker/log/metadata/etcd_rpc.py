@@ -202,8 +202,8 @@ class EtcdConnection:
             second = await self._revisions(self.marker, list(first), patience_ms)
         # An endpoint that answers alone stays as it was judged.
         if len(second) > 1:
-            found = outvoted({one: (first[one], second[one]) for one in second})
-            shown = ", ".join(f"{one} has revision {number}" for one, number in second.items())
+            found = outvoted({url: (first[url], second[url]) for url in second})
+            shown = ", ".join(f"{url} has revision {number}" for url, number in second.items())
             for endpoint in sorted(found - self._outvoted):
                 self.strangers[endpoint] = (
                     f"the endpoints of etcd disagree ({shown}), so {endpoint} is skipped: a node may "
@@ -211,7 +211,7 @@ class EtcdConnection:
                 )
                 _log.warning("%s", self.strangers[endpoint])
             self._outvoted = (self._outvoted - second.keys()) | found
-            self._revision = max((second[one] for one in second.keys() - found), default=0)
+            self._revision = max((second[url] for url in second.keys() - found), default=0)
 
     async def _revisions(
         self, marker: Marker, endpoints: Sequence[str], patience_ms: float

@@ -80,7 +80,7 @@ class History:
                 found[item.id] = item
             elif item.first_segment <= highest and item.last_segment >= lowest:
                 todo.extend(await self._load(item))
-        return {one: found[one] for one in ids}
+        return {segment_id: found[segment_id] for segment_id in ids}
 
     async def kept_bytes(self, manifest: Manifest) -> int:
         """Bytes of closed segments that reach above the trim point; few pages are read for it."""

@@ -37,7 +37,7 @@ class StandbyRecords:
         """Read the records of several logs."""
         if len(log_ids) <= MOST_READS:
             stored = await together(self.load, list(log_ids))
-            return {log_id: one[0] for log_id, one in zip(log_ids, stored, strict=True)}
+            return {log_id: loaded[0] for log_id, loaded in zip(log_ids, stored, strict=True)}
         found: dict[str, Heartbeats | None] = dict.fromkeys(log_ids)
         start_after = ""
         while page := await self._store.list(keys.HEARTBEATS, start_after=start_after):

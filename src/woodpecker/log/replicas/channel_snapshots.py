@@ -41,11 +41,11 @@ def _id_of(owner: Owner, snapshot: StoredSnapshot) -> ChannelSnapshotId:
 def listings_in(cursors: Iterable[StoredCursor]) -> list[Listing]:
     """Return the lists that some of a log's cursors hold."""
     found = []
-    for one in cursors:
-        if one.cursor is not None and one.name.startswith(snapshots.CURSOR_PREFIX):
+    for cursor in cursors:
+        if cursor.cursor is not None and cursor.name.startswith(snapshots.CURSOR_PREFIX):
             # Other data belongs to the log's own replicas, or to a newer version.
             with suppress(Corrupt, InvalidRequest):
-                found.append(records.decode_listing(one.cursor.data))
+                found.append(records.decode_listing(cursor.cursor.data))
     return found
 
 
@@ -92,10 +92,10 @@ class SnapshotLog:
     async def stored_heads(self) -> list[Head]:
         """Read the intact heads of all snapshots, listed or not."""
         heads = []
-        for one in await self._objects.list(snapshots.OBJECT_PREFIX):
-            if one.name.endswith(channel_snapshots.HEAD):
+        for obj in await self._objects.list(snapshots.OBJECT_PREFIX):
+            if obj.name.endswith(channel_snapshots.HEAD):
                 with _unless_damaged():
-                    heads.append(await self._read_head(one.name))
+                    heads.append(await self._read_head(obj.name))
         return heads
 
     async def verify(self) -> tuple[list[SnapshotId], list[SnapshotId]]:
@@ -106,16 +106,16 @@ class SnapshotLog:
         intact, damaged = list[SnapshotId](), list[SnapshotId]()
         for listing in await self.listings():
             owner, bad = listing.owner, []
-            for one in listing.kept:
-                head = await self.head_if_intact(owner, one)
+            for snapshot in listing.kept:
+                head = await self.head_if_intact(owner, snapshot)
                 if head is not None and await self.is_intact(head):
-                    intact.append(_id_of(owner, one))
+                    intact.append(_id_of(owner, snapshot))
                 else:
-                    bad.append(one)
+                    bad.append(snapshot)
             # Objects are also missing if a saver has replaced their snapshot meanwhile.
             kept = await self.kept(owner) if bad else ()
-            damaged += [_id_of(owner, one) for one in bad if one in kept]
-            if kept and all(one in bad for one in kept):
+            damaged += [_id_of(owner, snapshot) for snapshot in bad if snapshot in kept]
+            if kept and all(snapshot in bad for snapshot in kept):
                 where = f"log {self.name!r}: the snapshots of {owner}"
                 raise Corrupt(f"{where} are all damaged: {ADVICE}", where=where)
         return intact, damaged
@@ -185,7 +185,7 @@ class SnapshotLog:
     async def register(self, owner: Owner) -> None:
         """Create an empty list if there is none, so that verify and backups know of the replica."""
         stored = await cursors_of(self.env).load(self._log_id, _cursor_of(owner))
-        if [one.owner for one in listings_in([stored])] != [owner]:
+        if [listing.owner for listing in listings_in([stored])] != [owner]:
             await self.swap(owner, (), ())
 
     async def is_held(self) -> bool:
@@ -196,7 +196,7 @@ class SnapshotLog:
         """Delete the objects that can never be listed any more [C253]."""
         found = await self._objects.list(snapshots.prefix_of(owner.name))
         garbage = [
-            one.name for one in found if channel_snapshots.is_garbage(kept, owner.name, one.name)
+            obj.name for obj in found if channel_snapshots.is_garbage(kept, owner.name, obj.name)
         ]
         if garbage and not await self.is_held():
             await self._objects.delete(*garbage)

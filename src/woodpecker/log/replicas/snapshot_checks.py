@@ -96,27 +96,27 @@ async def describe_snapshots(
     listed = _listed(manifest, cursors)
     stored = await _stored_parts(env, manifest) if any(listed.values()) else None
 
-    def info(replica: str, one: StoredSnapshot) -> SnapshotInfo:
+    def info(replica: str, snapshot: StoredSnapshot) -> SnapshotInfo:
         parts = (
-            [stored[name] for name in snapshots.part_names(replica, one) if name in stored]
+            [stored[name] for name in snapshots.part_names(replica, snapshot) if name in stored]
             if stored
             else []
         )
-        if one.seq < manifest.trim_point:
+        if snapshot.seq < manifest.trim_point:
             state = "useless"
         elif stored is None:
             state = "unknown"
         else:
-            state = "stored" if len(parts) == one.parts else "incomplete"
+            state = "stored" if len(parts) == snapshot.parts else "incomplete"
         return SnapshotInfo(
             replica=replica,
-            seq=one.seq,
+            seq=snapshot.seq,
             state=state,
             bytes=sum(part.size for part in parts) if parts else None,
             stored_at_ms=max((part.modified_ms for part in parts), default=None),
         )
 
-    return tuple(info(replica, one) for replica, kept in listed.items() for one in kept)
+    return tuple(info(replica, snapshot) for replica, kept in listed.items() for snapshot in kept)
 
 
 async def _stored_parts(env: Environment, manifest: Manifest) -> dict[str, ObjectInfo] | None:
@@ -156,16 +156,16 @@ class TrimCheck:
         useless, stranded, before = list[SnapshotId](), list[str](), self._manifest.trim_point
         for replica, kept in (await _list(self._env, self._manifest)).items():
             left = snapshots.usable(kept, self._trim_point)
-            lost = [one for one in snapshots.usable(kept, before) if one not in left]
-            useless += [SnapshotId(replica=replica, seq=one.seq) for one in lost]
+            lost = [snapshot for snapshot in snapshots.usable(kept, before) if snapshot not in left]
+            useless += [SnapshotId(replica=replica, seq=snapshot.seq) for snapshot in lost]
             loses_a_start = bool(lost) or before == 0
             if not left or (loses_a_start and await self._are_all_damaged(replica, left)):
                 stranded.append(replica)
         return tuple(useless), tuple(stranded)
 
     async def _are_all_damaged(self, replica: str, left: Kept) -> bool:
-        for one in left:
-            if not await self._is_damaged(replica, one):
+        for snapshot in left:
+            if not await self._is_damaged(replica, snapshot):
                 return False
         # Their parts are also missing if a saver has replaced them meanwhile.
         with suppress(Unavailable, InvalidRequest):
@@ -176,29 +176,29 @@ class TrimCheck:
         """Read the snapshots that the trim leaves, and return the damaged ones."""
         with suppress(Unavailable, InvalidRequest):
             found = [
-                (replica, one)
+                (replica, snapshot)
                 for replica, kept in (await _list(self._env, self._manifest)).items()
-                for one in snapshots.usable(kept, self._trim_point)
-                if await self._is_damaged(replica, one)
+                for snapshot in snapshots.usable(kept, self._trim_point)
+                if await self._is_damaged(replica, snapshot)
             ]
             # Their parts are also missing if a saver has replaced them meanwhile.
             listed = await _list(self._env, self._manifest) if found else {}
             return tuple(
-                SnapshotId(replica=replica, seq=one.seq)
-                for replica, one in found
-                if one in listed.get(replica, ())
+                SnapshotId(replica=replica, seq=snapshot.seq)
+                for replica, snapshot in found
+                if snapshot in listed.get(replica, ())
             )
         return ()
 
-    async def _is_damaged(self, replica: str, one: StoredSnapshot) -> bool:
+    async def _is_damaged(self, replica: str, snapshot: StoredSnapshot) -> bool:
         if self.obstacle:
             return False
         try:
             async with asyncio.timeout(SILENCE_S) as limit:
-                work = self._extend_while_answered(limit, snapshots.part_names(replica, one))
+                work = self._extend_while_answered(limit, snapshots.part_names(replica, snapshot))
                 probes = self._env.runtime.spawn(work, "probe a snapshot")
                 try:
-                    return not await _is_intact(self._env, self._manifest, replica, one)
+                    return not await _is_intact(self._env, self._manifest, replica, snapshot)
                 finally:
                     await cancel_and_wait(probes)
         except TimeoutError:
@@ -235,12 +235,15 @@ async def verify_snapshots(
             for replica, kept in (await _list(env, manifest)).items()
         }
         new = [
-            (replica, one) for replica, kept in listed.items() for one in kept if one not in checked
+            (replica, snapshot)
+            for replica, kept in listed.items()
+            for snapshot in kept
+            if snapshot not in checked
         ]
-        for replica, one in new:
-            checked[one] = await _is_intact(env, manifest, replica, one)
+        for replica, snapshot in new:
+            checked[snapshot] = await _is_intact(env, manifest, replica, snapshot)
         # Damage counts only if its snapshot is listed afterwards, since a saver deletes the others.
-        if all(checked[one] for _, one in new):
+        if all(checked[snapshot] for _, snapshot in new):
             return _verdict(manifest, listed, checked)
     raise Unavailable(
         f"log {name!r}: its snapshots are replaced faster than they can be verified; try again"
@@ -252,13 +255,15 @@ def _verdict(
 ) -> tuple[tuple[SnapshotId, ...], tuple[SnapshotId, ...]]:
     intact, damaged, stranded = list[SnapshotId](), list[SnapshotId](), list[str]()
     for replica, kept in listed.items():
-        for one in kept:
-            (intact if is_intact[one] else damaged).append(SnapshotId(replica=replica, seq=one.seq))
+        for snapshot in kept:
+            (intact if is_intact[snapshot] else damaged).append(
+                SnapshotId(replica=replica, seq=snapshot.seq)
+            )
         if not snapshots.can_start(tuple(filter(is_intact.get, kept)), manifest.trim_point):
             stranded.append(replica)
     if stranded:
-        facts = [f"{one} is damaged" for one in damaged]
-        facts += [why_stranded(one, manifest.trim_point) for one in stranded]
+        facts = [f"{snapshot_id} is damaged" for snapshot_id in damaged]
+        facts += [why_stranded(owner, manifest.trim_point) for owner in stranded]
         cursor = snapshots.CURSOR_PREFIX + stranded[0]
         raise Corrupt(
             f"log {manifest.name!r}: {'; '.join(facts)}: {ADVICE}. If the replica is no longer "
@@ -277,11 +282,11 @@ def why_stranded(replica: str, trim_point: int) -> str:
 
 
 async def _is_intact(
-    env: Environment, manifest: Manifest, replica: str, one: StoredSnapshot
+    env: Environment, manifest: Manifest, replica: str, snapshot: StoredSnapshot
 ) -> bool:
     objects = LogObjects(env, manifest.name, manifest.log_id)
     try:
-        await read_parts(objects, manifest.name, replica, one, lambda _: None)
+        await read_parts(objects, manifest.name, replica, snapshot, lambda _: None)
     except StaleMetadata:
         raise
     except Corrupt:

@@ -39,7 +39,7 @@ async def remove_abandoned(
     active, root = 0, keys.objects_prefix(manifest.log_id)
     for storage, url in enumerate(manifest.storages):
         found = [
-            one async for page in env.adapters.objects(url).list(root + prefix) for one in page
+            info async for page in env.adapters.objects(url).list(root + prefix) for info in page
         ]
         active += await remove_listed(env, manifest, storage, found, idle_ms)
     return active
@@ -61,19 +61,19 @@ async def remove_listed(
         LogObjects(env, manifest.name, manifest.log_id),
         keys.objects_prefix(manifest.log_id),
     )
-    infos = {one.key.removeprefix(root): one for one in found}
-    uploads, active = snapshots.unfinished({name: one.size for name, one in infos.items()}), 0
+    infos = {info.key.removeprefix(root): info for info in found}
+    uploads, active = snapshots.unfinished({name: info.size for name, info in infos.items()}), 0
     # By its own clock, a machine that is ahead would fence every running upload.
     now_ms = await env.adapters.objects(manifest.storages[storage]).clock_ms() if uploads else None
-    for one in uploads:
-        if now_ms is None or now_ms - max(infos[x].modified_ms for x in one.parts) < idle_ms:
+    for upload in uploads:
+        if now_ms is None or now_ms - max(infos[x].modified_ms for x in upload.parts) < idle_ms:
             active += 1
-        elif await _may_delete(env, manifest.log_id, one):
+        elif await _may_delete(env, manifest.log_id, upload):
             try:
-                await objects.put(one.first_part, snapshots.FENCE, storage=storage)
+                await objects.put(upload.first_part, snapshots.FENCE, storage=storage)
             except AlreadyExists:
                 continue  # its saver has finished after all
-            await objects.delete(*one.parts)
+            await objects.delete(*upload.parts)
     return active
 
 

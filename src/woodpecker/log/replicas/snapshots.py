@@ -219,7 +219,7 @@ class SnapshotStore:
             await retention.trim(
                 self._env, self._log, self._log_id, before=min(position, kept[-1].seq)
             )
-        names = [one.name for one in await self._objects.list(snapshots.prefix_of(self._name))]
+        names = [obj.name for obj in await self._objects.list(snapshots.prefix_of(self._name))]
         garbage = [name for name in names if snapshots.is_garbage(kept, self._name, name)]
         if garbage and not await holds.is_held(self._env, self._log_id):
             await self._objects.delete(*garbage)

@@ -162,7 +162,7 @@ def listed(
     """
     if new.snapshot.seq < next_number(kept) or not covers(new.places, newest):
         return None
-    return (new.snapshot, *(one for one in kept if one not in invalid))[:keep]
+    return (new.snapshot, *(snapshot for snapshot in kept if snapshot not in invalid))[:keep]
 
 
 def released_to(kept: Kept, keep: int) -> StoredSnapshot | None:

@@ -166,12 +166,12 @@ def copying_bytes(log: Layout, needed_from: int, backlog_bytes: int, segment_byt
         segment_bytes: the usual size of the segments in a page.
     """
     sizes, largest_bytes = [log.open_bytes], log.open_bytes
-    for one in log.closed:
-        if one.end_seq > needed_from:
-            entries = max(one.end_seq - one.base_seq, 1)
-            sizes.append(one.size_bytes * min(one.end_seq - needed_from, entries) // entries)
+    for extent in log.closed:
+        if extent.end_seq > needed_from:
+            entries = max(extent.end_seq - extent.base_seq, 1)
+            sizes.append(extent.size_bytes * min(extent.end_seq - needed_from, entries) // entries)
             largest_bytes = max(
-                largest_bytes, min(sizes[-1], segment_bytes) if one.is_page else sizes[-1]
+                largest_bytes, min(sizes[-1], segment_bytes) if extent.is_page else sizes[-1]
             )
     return min(largest_bytes, largest_bytes * backlog_bytes // max(sum(sizes), 1))
 
@@ -248,20 +248,20 @@ def to_rewrite(
         deleting_bytes: the size of the objects that await deletion. That needs no copy, so it comes
             first. If a backup delays it, moves would only fill the disk.
     """
-    excess_bytes = sum(one.size_bytes - one.live_bytes for one in objects)
+    excess_bytes = sum(obj.size_bytes - obj.live_bytes for obj in objects)
     excess_bytes -= DEAD_STEPS * room.step_bytes
     fitting_bytes = disk.free_bytes - _for_records_bytes(disk) - deleting_bytes
     # Other logs may do the same at this moment, and producers need their part unless they wait.
     wanted_bytes = max(fitting_bytes // (2 if room.is_full else 8), DEAD_STEPS * room.step_bytes)
     wanted_bytes -= deleting_bytes
-    for one in sorted(objects, key=lambda one: one.live_bytes / one.size_bytes):
-        dead_bytes = one.size_bytes - one.live_bytes
-        is_needed = excess_bytes > 0 and dead_bytes >= LEAST_DEAD_SHARE * one.size_bytes
-        if (one.is_due or is_needed) and wanted_bytes > 0 and one.live_bytes <= fitting_bytes:
+    for obj in sorted(objects, key=lambda obj: obj.live_bytes / obj.size_bytes):
+        dead_bytes = obj.size_bytes - obj.live_bytes
+        is_needed = excess_bytes > 0 and dead_bytes >= LEAST_DEAD_SHARE * obj.size_bytes
+        if (obj.is_due or is_needed) and wanted_bytes > 0 and obj.live_bytes <= fitting_bytes:
             excess_bytes -= dead_bytes
-            fitting_bytes -= one.live_bytes
-            wanted_bytes -= one.live_bytes
-            yield one.token
+            fitting_bytes -= obj.live_bytes
+            wanted_bytes -= obj.live_bytes
+            yield obj.token
 
 
 def set_aside_bytes(disk: DiskSpace, stored_bytes: int) -> int:

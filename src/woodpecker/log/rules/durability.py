@@ -31,7 +31,7 @@ def kind_written(manifest: Manifest) -> Kind:
 
 def writable_journals(journals: Iterable[NodeRecord], answering: frozenset[str]) -> frozenset[str]:
     """Return the names of the journals that respond and are not drained."""
-    return answering - {one.node for one in journals if one.state is NodeState.DRAINED}
+    return answering - {journal.node for journal in journals if journal.state is NodeState.DRAINED}
 
 
 def protection_of(kinds: Collection[Kind], journals: int, *, in_bucket: bool) -> Protection | None:

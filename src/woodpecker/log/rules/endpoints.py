@@ -12,9 +12,9 @@ from collections.abc import Mapping
 Revisions = tuple[int, int]
 
 
-def agree(one: Revisions, other: Revisions) -> bool:
+def agree(first: Revisions, other: Revisions) -> bool:
     """Whether these answers of two endpoints can have come from one cluster."""
-    return one[0] <= other[1] and other[0] <= one[1]
+    return first[0] <= other[1] and other[0] <= first[1]
 
 
 def outvoted(answers: Mapping[str, Revisions]) -> set[str]:

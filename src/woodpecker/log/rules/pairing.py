@@ -48,4 +48,4 @@ def is_replaced(own: Generation, noted: Generation) -> bool:
 
 def is_familiar(given: Pairing, noted: Collection[Pairing]) -> bool:
     """Whether a repair may adopt metadata without being told to. Older versions noted nothing."""
-    return not noted or any(one.kind_and_prefix == given.kind_and_prefix for one in noted)
+    return not noted or any(pairing.kind_and_prefix == given.kind_and_prefix for pairing in noted)

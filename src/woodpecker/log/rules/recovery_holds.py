@@ -51,8 +51,10 @@ def expected_journals(
     noted: Collection[Member], records: Collection[NodeRecord]
 ) -> tuple[Member, ...]:
     """Return the journals that are registered, and those that only the bucket remembers."""
-    known = {one.node: Member(node=one.node, incarnation=one.incarnation) for one in records}
-    return (*known.values(), *(one for one in noted if one.node not in known))
+    known = {
+        record.node: Member(node=record.node, incarnation=record.incarnation) for record in records
+    }
+    return (*known.values(), *(member for member in noted if member.node not in known))
 
 
 def missing_journals(
@@ -72,19 +74,23 @@ def missing_journals(
         replicas: how many journals the log has needed.
         count: how many journals the store had, if the operator has said so [C630].
     """
-    by_node, names = {one.node: one for one in records}, {one.node for one in expected}
+    by_node, names = (
+        {record.node: record for record in records},
+        {member.node for member in expected},
+    )
     back = {
-        one.node
-        for one in expected
-        if (now := by_node.get(one.node)) and (now.speaks_for(one.incarnation) or is_retired(now))
+        member.node
+        for member in expected
+        if (now := by_node.get(member.node))
+        and (now.speaks_for(member.incarnation) or is_retired(now))
     }
     if len(missing := (names - back) | set(silent)) > HARMLESS:
         return f"the journals of {', '.join(sorted(missing))}"
     if count is None and not are_all_noted:
         return UNCOUNTED
     # A journal in its first run has a new disk.
-    witnesses = (back | {one.node for one in records if one.boot > 1}) - set(silent)
-    active = len(witnesses - {one.node for one in records if is_retired(one)})
+    witnesses = (back | {record.node for record in records if record.boot > 1}) - set(silent)
+    active = len(witnesses - {record.node for record in records if is_retired(record)})
     if count is not None and active < count - HARMLESS:
         return f"{count - active} of the {count} journals"
     if len(names) > HARMLESS + 1:

@@ -74,15 +74,17 @@ def acknowledged_at_most(members: int, acks: int, reports: Mapping[int, Report])
     A replica that is silent or has lost records may have confirmed anything. None means that too
     many are. As in a recovery, the lower bounds of the latter suffice once all have answered.
     """
-    held = sorted((one.synced for one in reports.values() if one.is_complete), reverse=True)
+    held = sorted(
+        (report.synced for report in reports.values() if report.is_complete), reverse=True
+    )
     unknown = members - len(held)
     if unknown < acks:
         last = held[acks - unknown - 1]
     elif len(reports) == members:
-        last = max(one.synced for one in reports.values())
+        last = max(report.synced for report in reports.values())
     else:
         return None
-    return max(last, *(one.lac for one in reports.values()))
+    return max(last, *(report.lac for report in reports.values()))
 
 
 def lagging(reports: Mapping[int, Report]) -> list[int]:
@@ -116,7 +118,7 @@ def age_ms(manifest: Manifest, now_ms: int) -> int:
     It may have been prepared long before its predecessor was closed.
     """
     *before, segment = manifest.segments[-2:]
-    return now_ms - max([segment.opened_at_ms, *(one.closed_at_ms for one in before)])
+    return now_ms - max([segment.opened_at_ms, *(earlier.closed_at_ms for earlier in before)])
 
 
 def close_in_ms(manifest: Manifest, index: int, *, age_ms: float, idle_ms: float) -> float:

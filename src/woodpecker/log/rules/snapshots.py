@@ -70,7 +70,9 @@ def part_name(replica: str, seq: int, token: str, part: int) -> str:
 def still_valid(kept: Kept, losses: Sequence[Loss]) -> Kept:
     """Drop the snapshots that contain entries which the log has lost since, and whose seqs it reuses."""
     return tuple(
-        one for one in kept if all(one.seq <= loss.from_seq for loss in losses[one.losses :])
+        snapshot
+        for snapshot in kept
+        if all(snapshot.seq <= loss.from_seq for loss in losses[snapshot.losses :])
     )
 
 
@@ -83,7 +85,7 @@ def listed(
     kept: Kept, new: StoredSnapshot, keep: int, damaged: StoredSnapshot | None = None
 ) -> Kept | None:
     """Return the list with a new snapshot and without a damaged one, or None if it is too late."""
-    intact = tuple(one for one in kept if one != damaged)
+    intact = tuple(snapshot for snapshot in kept if snapshot != damaged)
     if is_outdated(kept, new.seq) or (intact and intact[0].seq == new.seq):
         return None
     return (new, *intact)[:keep]
@@ -125,20 +127,24 @@ def unfinished(sizes: Mapping[str, int]) -> list[Upload]:
             if name != (first := part_name(*upload, 0)) and not sizes.get(first):
                 later.setdefault(upload, []).append(name)
     return [
-        Upload(replica=one[0], token=one[2], first_part=part_name(*one, 0), parts=tuple(parts))
-        for one, parts in later.items()
+        Upload(replica=key[0], token=key[2], first_part=part_name(*key, 0), parts=tuple(parts))
+        for key, parts in later.items()
     ]
 
 
 def can_restore(kept: Kept, replica: str, objects: Collection[str], earliest: int) -> bool:
     """Whether a replica can start from a copy with these objects and the entries from ``earliest``."""
-    whole = (one for one in kept if all(name in objects for name in part_names(replica, one)))
+    whole = (
+        snapshot
+        for snapshot in kept
+        if all(name in objects for name in part_names(replica, snapshot))
+    )
     return can_start(tuple(whole), earliest)
 
 
 def usable(kept: Kept, earliest: int) -> Kept:
     """Return the snapshots that the entries from ``earliest`` on can bring up to date."""
-    return tuple(one for one in kept if one.seq >= earliest)
+    return tuple(snapshot for snapshot in kept if snapshot.seq >= earliest)
 
 
 def can_start(intact: Kept, earliest: int) -> bool:

@@ -50,7 +50,7 @@ class Layout:
     @property
     def unsealed_bytes(self) -> int:
         """The size of the closed extents that are not safe yet."""
-        return sum(one.size_bytes for one in self.closed if one.end_seq > self.safe)
+        return sum(extent.size_bytes for extent in self.closed if extent.end_seq > self.safe)
 
 
 def safe_end(manifest: Manifest, visible: int) -> int:
@@ -68,14 +68,16 @@ def layout_of(manifest: Manifest, *, visible: int, open_bytes: int) -> Layout:
         for page in manifest.pages
     ]
     segments = [
-        Extent(base_seq=one.base_seq, end_seq=one.end.seq, size_bytes=one.stored_bytes)
-        for one in manifest.segments
-        if one.end is not None
+        Extent(base_seq=segment.base_seq, end_seq=segment.end.seq, size_bytes=segment.stored_bytes)
+        for segment in manifest.segments
+        if segment.end is not None
     ]
     return Layout(
         trim_point=manifest.trim_point,
         safe=safe_end(manifest, visible),
-        closed=tuple(one for one in (*pages, *segments) if one.end_seq > manifest.trim_point),
+        closed=tuple(
+            extent for extent in (*pages, *segments) if extent.end_seq > manifest.trim_point
+        ),
         open_from=manifest.next_seq,
         tail=max(visible, manifest.next_seq),
         open_bytes=open_bytes,
@@ -88,10 +90,10 @@ def may_stay_unsealed(manifest: Manifest, oldest: Segment, now_ms: int) -> bool:
     Only kind ``object`` qualifies. For the other kinds, sealing is what moves entries to the
     storage. Segments are sealed in order, so one of another kind ends the wait for all before it.
     """
-    unsealed = [one for one in manifest.segments if one.sealed is None]
+    unsealed = [segment for segment in manifest.segments if segment.sealed is None]
     return (
         SHORT_LIVED in manifest.attributes
         and len(unsealed) <= MOST_UNSEALED
-        and all(one.kind is Kind.OBJECT for one in unsealed)
+        and all(segment.kind is Kind.OBJECT for segment in unsealed)
         and abs(now_ms - oldest.closed_at_ms) < UNSEALED_MS
     )

@@ -89,9 +89,9 @@ def first_unknown(
     """Return the first evidence about log ``log_id`` that the record of its name does not show."""
     found = list(found)
     if manifest is None or manifest.log_id != log_id:
-        is_deleted = any(one.stage is Stage.DELETED for one in found)
+        is_deleted = any(evidence.stage is Stage.DELETED for evidence in found)
         return None if is_deleted or log_id in known_ids(manifest) else next(iter(found), None)
-    return next((one for one in found if not _shows(manifest, one)), None)
+    return next((evidence for evidence in found if not _shows(manifest, evidence)), None)
 
 
 def _shows(manifest: Manifest, evidence: Evidence) -> bool:

@@ -64,7 +64,7 @@ class ReadAhead:
             return result
 
         timed_loads = (
-            PrefetchLoad(size_bytes=one.size_bytes, start=partial(timed, one)) for one in loads
+            PrefetchLoad(size_bytes=load.size_bytes, start=partial(timed, load)) for load in loads
         )
         try:
             fit()

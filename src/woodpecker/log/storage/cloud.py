@@ -367,7 +367,7 @@ class CloudObjectStore:
         limit_ms = self._policy.part_limit_ms(key, PART_BYTES) if is_retried else 0
         # A refused upload cannot be repeated here, so it profits from what other writes have found.
         sessions = (self._session, self._creates, *self._upload_sessions.values())
-        has_checksums = any(one.has_checksums for one in sessions)
+        has_checksums = any(other.has_checksums for other in sessions)
         known = self._upload_sessions.get(limit_ms)
         if known is None or known.has_checksums != has_checksums:
             settings = replace(
@@ -582,7 +582,7 @@ def _matching(
 
 def _ascending(last: str, page: Sequence[ObjectInfo]) -> bool:
     keys = [last, *(info.key for info in page)]
-    return all(one < two for one, two in pairwise(keys))
+    return all(first < two for first, two in pairwise(keys))
 
 
 def frozen(data: Buffer) -> bytes | memoryview:

@@ -60,7 +60,7 @@ def read_profile(profile: str, env: Mapping[str, str]) -> AwsProfile:
     key_id = values.get("aws_access_key_id", "")
     has_first_keys = credentials.get(name, {}).get("aws_access_key_id")
     rivals = _BEFORE_KEYS if has_first_keys else (*_BEFORE_KEYS, *_AFTER_KEYS)
-    if setting := next((one for one in rivals if values.get(one)), None):
+    if setting := next((rival for rival in rivals if values.get(rival)), None):
         raise InvalidRequest(
             f"AWS profile {name!r} has {setting}, which is not followed, so requests would use "
             f"another identity: {_ADVICE}, or select a profile without it"

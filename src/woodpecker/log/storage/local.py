@@ -322,9 +322,9 @@ class LocalObjectStore:
     def _probe_links(self, first: str, second: str) -> str | None:
         path = os.path.join(self._root, "probe")
         target = os.path.join(self._root, files.TEMP_PREFIX + "link-" + first)
-        with self._temp_file(path, first) as one, self._temp_file(path, second) as two:
+        with self._temp_file(path, first) as file, self._temp_file(path, second) as two:
             try:
-                made = one.link_to(target)
+                made = file.link_to(target)
                 refused = not two.link_to(target)
             finally:
                 if os.path.exists(target):

@@ -69,7 +69,7 @@ async def race_writes(store: ObjectStore, runtime: Runtime, *, swaps: bool) -> s
 async def _definite(writes: Iterable[Awaitable[T]]) -> list[T]:
     """Run writes together, and return the results of those that got a definite answer."""
     outcomes = await asyncio.gather(*writes, return_exceptions=True)
-    results = [one for one in outcomes if not isinstance(one, BaseException)]
+    results = [result for result in outcomes if not isinstance(result, BaseException)]
     for outcome in outcomes:
         # Correct buckets also answer a rival with 409 or 429, which proves nothing.
         if isinstance(outcome, OutcomeUnknown | Unavailable):

@@ -106,7 +106,10 @@ async def _pages(objects: ObjectStore, manifest: Manifest) -> AsyncIterator[Sequ
             yield page
         return
     # The segment after the last one is listed too, because it would reveal outdated metadata.
-    segments = (keys.segment_prefix(log_id, one) for one in range(manifest.next_segment_id + 1))
+    segments = (
+        keys.segment_prefix(log_id, segment_id)
+        for segment_id in range(manifest.next_segment_id + 1)
+    )
     others = keys.pages_prefix(log_id), keys.registers_prefix(log_id), keys.sealed_prefix(log_id)
     for prefix in chain(segments, others):
         is_begun = last.startswith(prefix)

@@ -90,7 +90,7 @@ async def _check_no_channel_needs(env: Environment, manifest: Manifest) -> None:
     Only the service knows whether that channel is trimmed, and it may be in another store.
     """
     cursors = () if manifest.deleting else await ordinary_cursors(env, manifest.log_id)
-    if not (owners := [one.owner for one in listings_in(cursors) if one.kept]):
+    if not (owners := [listing.owner for listing in listings_in(cursors) if listing.kept]):
         return
     name, others = manifest.name, f" and of {len(owners) - 1:,} more" * (len(owners) > 1)
     raise InvalidRequest(

@@ -33,7 +33,9 @@ async def leave_for_holders(env: Environment, name: str, log_id: str) -> None:
         if manifest is None or manifest.is_tombstone or manifest.log_id != log_id:
             return
         # LogStore nodes drop their blocks as soon as they see the tombstone.
-        if any(one.kind is Kind.QUORUM and one.sealed is None for one in manifest.segments):
+        if any(
+            segment.kind is Kind.QUORUM and segment.sealed is None for segment in manifest.segments
+        ):
             manifest = await _sealed(env, manifest)
         objects = env.adapters.objects(manifest.storages[0])
         with suppress(AlreadyExists):

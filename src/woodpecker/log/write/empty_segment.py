@@ -145,7 +145,7 @@ class EmptySegmentGuard:
         self._committer.end(cause)
 
     def _release(self, cause: WoodpeckerError | None) -> None:
-        held, self._held = [one for one in self._held if not one.is_stranded], []
+        held, self._held = [batch for batch in self._held if not batch.is_stranded], []
         if held and cause is not None:
             # No later block may be acknowledged after these have failed.
             self._ended_by = cause

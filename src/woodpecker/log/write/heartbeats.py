@@ -85,17 +85,19 @@ class CallListener:
 
     async def _answer_calls(self) -> None:
         # A writer that has failed may never be closed.
-        self._senders = {one: None for one in self._senders if one.is_sending or one.is_alive()}
-        quiet = [one for one in self._senders if not one.is_sending]
+        self._senders = {
+            sender: None for sender in self._senders if sender.is_sending or sender.is_alive()
+        }
+        quiet = [sender for sender in self._senders if not sender.is_sending]
         if not quiet:
             return
         call = await self.records.last_call()
-        due = [one for one in quiet if one.last_call != call]
-        found = await self.records.load_many(dict.fromkeys(one.log_id for one in due))
-        for one in due:
-            one.last_call = call
-            if one in self._senders and standby.is_asked(found[one.log_id], one.epoch):
-                one.send()
+        due = [sender for sender in quiet if sender.last_call != call]
+        found = await self.records.load_many(dict.fromkeys(sender.log_id for sender in due))
+        for sender in due:
+            sender.last_call = call
+            if sender in self._senders and standby.is_asked(found[sender.log_id], sender.epoch):
+                sender.send()
 
 
 class HeartbeatSender:

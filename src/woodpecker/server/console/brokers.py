@@ -56,7 +56,9 @@ async def brokers_of(backend: Backend) -> Brokers | None:
 
     # A copy of a store names the original's members. Each proof is a write, so it is kept for a while.
     others = await backend.shared(f"stores of {sorted(members)}", PROVEN_MS, look_for_others)
-    addresses = [one for member, found in members.items() if member not in others for one in found]
+    addresses = [
+        address for member, found in members.items() if member not in others for address in found
+    ]
     if not addresses:
         return None
     logins = logins_of("", keyring.all, acting_as=visiting_user())

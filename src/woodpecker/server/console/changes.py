@@ -156,7 +156,7 @@ async def drain_member(backend: Backend, asked: Draining) -> Change:
     node = next((node for node in state.nodes if node.node == name), None)
     if node is None:
         raise NotFound(f"there is no member {name!r}")
-    others = [each for each in state.nodes if each.is_alive and each.node != name]
+    others = [info for info in state.nodes if info.is_alive and info.node != name]
     logs = f"its {counted(len(node.pchannels), 'log')}"
     effect = (
         f"Other members will take over {logs}. To undo this, run `woodpecker node cancel-drain {name}`."

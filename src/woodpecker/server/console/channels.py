@@ -60,7 +60,9 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
         now_ms = backend.runtime.now_us() // 1000
         mirrors = await mirrors_among(Mirrors(client.environment), [info], now_ms)
     state = await backend.cluster()
-    owner = next((each for each in state.pchannels if each.pchannel == channel.pchannel), None)
+    owner = next(
+        (pchannel for pchannel in state.pchannels if pchannel.pchannel == channel.pchannel), None
+    )
     status = None if owner is None else owner.status
     return answers.ChannelDetail(
         channel=_channel(info),

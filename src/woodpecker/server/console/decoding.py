@@ -74,7 +74,10 @@ class ChannelDecoding:
             self._set_outage("")
         if self._outage:
             return
-        payloads, keys = [one.payload for one in messages], [one.key for one in messages]
+        payloads, keys = (
+            [message.payload for message in messages],
+            [message.key for message in messages],
+        )
         try:
             async with asyncio.timeout(WAIT_S):
                 await self._decoder.load(payloads, keys)

@@ -46,18 +46,18 @@ async def _look(backend: Backend) -> answers.Groups:
         return answers.Groups(is_served=False, groups=[])
     async with admin:
         found = await admin.all()
-        protocols = {one.group: await admin.protocol_of(one.group) for one in found}
-    readers = {one.group: _readers(one) for one in found}
+        protocols = {group.group: await admin.protocol_of(group.group) for group in found}
+    readers = {group.group: _readers(group) for group in found}
     return answers.Groups(
         is_served=True,
         groups=[
             answers.Group(
-                name=one.group,
-                state=one.state,
-                protocol=protocols[one.group],
-                members=list(one.clients),
-                messages=one.messages,
-                age_ms=None if one.seconds is None else int(one.seconds * 1000),
+                name=group.group,
+                state=group.state,
+                protocol=protocols[group.group],
+                members=list(group.clients),
+                messages=group.messages,
+                age_ms=None if group.seconds is None else int(group.seconds * 1000),
                 partitions=[
                     answers.GroupPartition(
                         topic=part.topic,
@@ -65,11 +65,13 @@ async def _look(backend: Backend) -> answers.Groups:
                         offset=part.offset,
                         end=part.end,
                         messages=part.messages,
-                        member=", ".join(readers[one.group].get((part.topic, part.partition), ())),
+                        member=", ".join(
+                            readers[group.group].get((part.topic, part.partition), ())
+                        ),
                     )
-                    for part in one.partitions
+                    for part in group.partitions
                 ],
             )
-            for one in found
+            for group in found
         ],
     )

@@ -48,17 +48,17 @@ class Recorder:
         """Record a sample. ``state`` is None if no coordinator responded."""
         before, self._acks = dict(self._acks), acks
         new = [(bound, count - before.get(bound, 0)) for bound, count in acks]
-        logs = [one.status for one in state.pchannels if one.status] if state else []
+        logs = [pchannel.status for pchannel in state.pchannels if pchannel.status] if state else []
         # A graph needs ascending times, also after the clock was set back.
         while self.samples and self.samples[-1].at_ms >= at_ms:
             self.samples.pop()
         self.samples.append(
             Sample(
                 at_ms=at_ms,
-                messages_s=sum(one.messages_s for one in logs) if state else None,
-                delivered_s=sum(one.delivered_s for one in logs) if state else None,
-                bytes_s=round(sum(one.bytes_s for one in logs)) if state else None,
-                lag_ms=max((one.lag_ms for one in logs), default=0) if state else None,
+                messages_s=sum(log.messages_s for log in logs) if state else None,
+                delivered_s=sum(log.delivered_s for log in logs) if state else None,
+                bytes_s=round(sum(log.bytes_s for log in logs)) if state else None,
+                lag_ms=max((log.lag_ms for log in logs), default=0) if state else None,
                 ack_p50_ms=_quantile(new, 0.5),
                 ack_p99_ms=_quantile(new, 0.99),
             )

@@ -65,13 +65,13 @@ async def describe_log(backend: Backend, asked: Named) -> answers.LogDetail:
         losses=[f"from seq {loss.from_seq}: {loss.reason}" for loss in found.losses],
         snapshots=[
             answers.Snapshot(
-                replica=one.replica,
-                seq=one.seq,
-                state=one.state,
-                size_bytes=one.bytes,
-                stored_at_ms=one.stored_at_ms,
+                replica=snapshot.replica,
+                seq=snapshot.seq,
+                state=snapshot.state,
+                size_bytes=snapshot.bytes,
+                stored_at_ms=snapshot.stored_at_ms,
             )
-            for one in found.snapshots
+            for snapshot in found.snapshots
         ],
     )
 

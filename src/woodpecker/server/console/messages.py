@@ -383,7 +383,9 @@ async def _all_shown(
     messages: Collection[Message], decoding: ChannelDecoding, asked: Reading
 ) -> list[answers.Message]:
     await decoding.load(messages)
-    return [shown(one, decoding, asked.payload_bytes, asked.partition or 0) for one in messages]
+    return [
+        shown(message, decoding, asked.payload_bytes, asked.partition or 0) for message in messages
+    ]
 
 
 def shown(

@@ -34,7 +34,7 @@ async def mirrors_among(
     mirrors: Mirrors, topics: Sequence[Channel], now_ms: int
 ) -> dict[str, Mirror]:
     """Return the state of those topics that are mirrors, without waiting long for any leader."""
-    topics = [one for one in topics if source_of(one.attributes)]
+    topics = [channel for channel in topics if source_of(channel.attributes)]
     states: dict[int, MirroredPartition] = {}
     partitions: dict[str, Sequence[Channel]] = {}
 
@@ -45,21 +45,27 @@ async def mirrors_among(
 
     async def describe(log: str) -> None:
         with suppress(WoodpeckerError):
-            states.update((one.vcid, one) for one in await mirrors.describe(by_log[log]))
+            states.update(
+                (partition.vcid, partition) for partition in await mirrors.describe(by_log[log])
+            )
 
     by_log: dict[str, list[Channel]] = {}
     with suppress(TimeoutError):
         async with asyncio.timeout(WAIT_S):
             await in_pool(locate, topics, AT_ONCE)
     for own in partitions.values():
-        for one in own:
-            by_log.setdefault(one.pchannel, []).append(one)
+        for channel in own:
+            by_log.setdefault(channel.pchannel, []).append(channel)
     with suppress(TimeoutError):
         async with asyncio.timeout(WAIT_S):
             await in_pool(describe, list(by_log), AT_ONCE)
     found = {}
     for topic in topics:
-        known = [states[one.vcid] for one in partitions.get(topic.name, ()) if one.vcid in states]
+        known = [
+            states[partition.vcid]
+            for partition in partitions.get(topic.name, ())
+            if partition.vcid in states
+        ]
         reason = stop_reason_of(topic.attributes)
         found[topic.name] = mirror_of(
             known if len(known) == topic.partitions else (), reason, now_ms
@@ -69,8 +75,11 @@ async def mirrors_among(
 
 def mirror_of(partitions: Sequence[MirroredPartition], stop_reason: str, now_ms: int) -> Mirror:
     """Judge a topic by all its partitions, or by none if some could not be described."""
-    complete_ms = last_complete_ms(one.health for one in partitions)
-    heard_ms = max((max(one.copied_ms, one.health.complete_ms) for one in partitions), default=0)
+    complete_ms = last_complete_ms(partition.health for partition in partitions)
+    heard_ms = max(
+        (max(partition.copied_ms, partition.health.complete_ms) for partition in partitions),
+        default=0,
+    )
     if stop_reason or not partitions:
         state = STOPPED if stop_reason else UNKNOWN
     elif complete_ms:
@@ -78,7 +87,7 @@ def mirror_of(partitions: Sequence[MirroredPartition], stop_reason: str, now_ms:
     elif heard_ms and now_ms - heard_ms > LATE_MS:
         state = LATE
     else:
-        state = CHECKING if any(one.health.is_marked for one in partitions) else COPYING
+        state = CHECKING if any(partition.health.is_marked for partition in partitions) else COPYING
     return Mirror(state=state, complete_at_ms=complete_ms or None, stop_reason=stop_reason)
 
 
@@ -86,7 +95,7 @@ def mirror_needs(mirrors: Mapping[str, Mirror], now_ms: int) -> list[Need]:
     """Return a few findings, however many topics a dead mirror leaves behind."""
 
     def having(*states: str) -> list[str]:
-        return [name for name, one in mirrors.items() if one.state in states]
+        return [name for name, mirror in mirrors.items() if mirror.state in states]
 
     needs, stopped = [], having(STOPPED)
     for name in stopped[:SHOWN]:

@@ -75,7 +75,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
     if not backend.view.has_service:
         return await _of_store(backend, store)
     state = await _state(backend, store)
-    serving = [each.status for each in state.pchannels if each.status is not None]
+    serving = [pchannel.status for pchannel in state.pchannels if pchannel.status is not None]
     backup_ms, channels, kinds = None, 0, dict[str, Kind]()
     journals, of_mirrors = list[NodeRecord](), list[Need]()
     async with _despite_outage(state) as missing:
@@ -90,7 +90,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         async with _despite_outage(state, NO_SURVEY) as missing:
             surveyed = await _survey(backend, store, state.nodes)
     parts, now_ms = parts_of(state.pchannels, kinds), backend.runtime.now_us() // 1000
-    answering = frozenset(one.node for one in journals if is_beating(one, now_ms))
+    answering = frozenset(journal.node for journal in journals if is_beating(journal, now_ms))
     seen = Observed(
         now_ms=now_ms, state=state, journals=journals, answering=answering, parts=parts,
         of_mirrors=of_mirrors, survey=surveyed, gaps=missing, backup_ms=backup_ms,
@@ -120,7 +120,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         last_backup_at_ms=backup_ms,
         by_mode=_by_mode(parts, writable, in_bucket=in_bucket),
         transfer_per_month=None if state.bill is None else transfer_per_month(parts),
-        disks=tuple(answers.DirectoryUse(**asdict(one)) for one in disks_of(state.pchannels)),
+        disks=tuple(answers.DirectoryUse(**asdict(disk)) for disk in disks_of(state.pchannels)),
     )
 
 
@@ -147,7 +147,7 @@ async def _survey(backend: Backend, store: Client, nodes: Sequence[NodeInfo]) ->
 
     async def work() -> Survey:
         stored = await StreamRecords(env.catalog.store, env.runtime).all(NODES)
-        return await survey(store, access, [one.record for one in stored.values()], to_probe)
+        return await survey(store, access, [node.record for node in stored.values()], to_probe)
 
     return await backend.shared(f"the survey of {sorted(to_probe)}", SURVEY_MS, work)
 
@@ -282,15 +282,19 @@ async def _journals(backend: Backend, store: Client) -> list[NodeRecord]:
 async def _kinds(store: Client, pchannels: Sequence[PchannelInfo]) -> dict[str, Kind]:
     """Return the mode in which some logs of each pin are written."""
     catalog, found = store.environment.catalog, dict[str, Kind]()
-    for pin in sorted({one.mode for one in pchannels}):
-        for name in [one.log for one in pchannels if one.mode == pin][:MOST_LOGS]:
+    for pin in sorted({pchannel.mode for pchannel in pchannels}):
+        for name in [pchannel.log for pchannel in pchannels if pchannel.mode == pin][:MOST_LOGS]:
             with suppress(NotFound):
                 found[name] = kind_written(await catalog.read(name))
     return found
 
 
 def _member(node: NodeInfo, pchannels: Sequence[PchannelInfo]) -> answers.Member:
-    mine = [each.status for each in pchannels if each.node == node.node and each.status is not None]
+    mine = [
+        pchannel.status
+        for pchannel in pchannels
+        if pchannel.node == node.node and pchannel.status is not None
+    ]
     return answers.Member(
         name=node.node,
         state=node_state(

@@ -64,7 +64,7 @@ async def list_partitions(backend: Backend, asked: OfPartitions) -> Partitions:
             _offsets(backend, channel),
             backend.cluster(),
         )
-    logs = {each.pchannel: each for each in state.pchannels}
+    logs = {pchannel.pchannel: pchannel for pchannel in state.pchannels}
     rows = []
     for number in numbers:
         log, point = logs.get(channel.partition(number).pchannel), points.get(number)

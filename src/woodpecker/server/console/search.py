@@ -111,17 +111,17 @@ async def _check_seq(part: Channel, start: str) -> None:
 
 async def _newest_of_each(backend: Backend, channel: Channel, asked: Reading) -> answers.Messages:
     """Divide the limit among the partitions, and order their newest messages by time."""
-    each = ceil(asked.limit / channel.partitions)
-    share_bytes = KEPT_BYTES // (each * channel.partitions)
+    per_partition = ceil(asked.limit / channel.partitions)
+    share_bytes = KEPT_BYTES // (per_partition * channel.partitions)
     asked = replace(asked, payload_bytes=min(asked.payload_bytes, share_bytes))
     numbers = range(channel.partitions)
     in_log = Counter(channel.partition(number).pchannel for number in numbers)
 
     async def read(number: int) -> answers.Messages:
         part = channel.partition(number)
-        window = WINDOW_FACTOR * each * in_log[part.pchannel]
+        window = WINDOW_FACTOR * per_partition * in_log[part.pchannel]
         return await messages.read_partition(
-            backend, part, asked, number=number, limit=each, window=window
+            backend, part, asked, number=number, limit=per_partition, window=window
         )
 
     pages = await gather_some(backend.runtime, read, numbers, NEWEST_S)
@@ -240,7 +240,7 @@ class _Search:
             for part, start, look in zip(parts, starts, looks, strict=True):
                 point, batches = await look
                 if batches is not None:
-                    await self.decoding.load([one for batch in batches for one in batch])
+                    await self.decoding.load([message for batch in batches for message in batch])
                     is_done = all(self._take(batch) for batch in batches)
                 else:
                     is_done = await self._read_large(part, start, point)

@@ -43,12 +43,12 @@ async def _look(backend: Backend) -> Transactions:
         found = await admin.all()
     shown = [
         Transaction(
-            transactional_id=one.transactional_id,
-            state=one.state,
-            age_ms=round(1000 * (one.seconds or 0)),
-            timeout_ms=one.timeout_ms,
-            partitions=list(one.partitions),
+            transactional_id=transaction.transactional_id,
+            state=transaction.state,
+            age_ms=round(1000 * (transaction.seconds or 0)),
+            timeout_ms=transaction.timeout_ms,
+            partitions=list(transaction.partitions),
         )
-        for one in found
+        for transaction in found
     ]
-    return Transactions(transactions=sorted(shown, key=lambda one: -one.age_ms))
+    return Transactions(transactions=sorted(shown, key=lambda transaction: -transaction.age_ms))

@@ -83,17 +83,23 @@ def needs_of(
 ) -> list[Need]:
     """Return the findings that follow from the coordinator's state, with problems first."""
     nodes = {node.node: node for node in state.nodes}
-    with_journal = {one.node for one in journals if one.state is not NodeState.FORGOTTEN}
+    with_journal = {
+        journal.node for journal in journals if journal.state is not NodeState.FORGOTTEN
+    }
     found = health_notices(state, PROBLEM)
     found += [
         need for node in state.nodes for need in _of_node_or_worker(node, nodes, with_journal)
     ]
     # A full disk stops, slows and delays its logs, and one finding covers all of that.
-    served = [each for each in state.pchannels if is_served(each)]
-    waiting = {each.pchannel: why_not(each) for each in state.pchannels if not is_served(each)}
+    served = [pchannel for pchannel in state.pchannels if is_served(pchannel)]
+    waiting = {
+        pchannel.pchannel: why_not(pchannel)
+        for pchannel in state.pchannels
+        if not is_served(pchannel)
+    }
     of_disks, explained = _disk_notices(served, waiting)
-    others = [each for each in state.pchannels if each.pchannel not in explained]
-    found += _of_pchannels([each for each in others if not is_served(each)])
+    others = [pchannel for pchannel in state.pchannels if pchannel.pchannel not in explained]
+    found += _of_pchannels([pchannel for pchannel in others if not is_served(pchannel)])
     found += _of_clocks(state.pchannels)
     found += of_disks
     found += _of_archives(others)
@@ -213,8 +219,10 @@ def _of_node(node: NodeInfo, with_journal: set[str]) -> Iterator[Need]:
 
 def _of_pchannels(waiting: Sequence[PchannelInfo]) -> Iterator[Need]:
     if waiting:
-        names = ", ".join(each.pchannel for each in waiting[:3]) + ", ..." * (len(waiting) > 3)
-        why = next((why for each in waiting if (why := why_not(each))), "")
+        names = ", ".join(pchannel.pchannel for pchannel in waiting[:3]) + ", ..." * (
+            len(waiting) > 3
+        )
+        why = next((why for pchannel in waiting if (why := why_not(pchannel))), "")
         yield Need(
             level=PROBLEM,
             text=f"Channels on {names} are unavailable{f': {why}' if why else ''}.",
@@ -225,9 +233,9 @@ def _of_pchannels(waiting: Sequence[PchannelInfo]) -> Iterator[Need]:
 def _of_archives(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
     """One notice for the log whose rounds are furthest behind."""
     lags = [
-        (one.status.archive_lag_ms // 60_000, one.pchannel, one.node)
-        for one in pchannels
-        if one.status
+        (log.status.archive_lag_ms // 60_000, log.pchannel, log.node)
+        for log in pchannels
+        if log.status
     ]
     minutes, pchannel, node = max(lags, default=(0, "", ""))
     if minutes >= ARCHIVE_LATE_MIN:
@@ -241,11 +249,11 @@ def _of_archives(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
 
 def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
     """A notice for each log that slows its producers so that archiving can keep up."""
-    for one in pchannels:
-        if one.status and one.status.slowed_channels:
+    for pchannel in pchannels:
+        if pchannel.status and pchannel.status.slowed_channels:
             yield Need(
                 level=NOTICE,
-                text=f"{_slowed_text([one.status])}, because they write faster than {one.node} "
+                text=f"{_slowed_text([pchannel.status])}, because they write faster than {pchannel.node} "
                 "can archive. For more speed, add a member or a worker.",
                 command="woodpecker docs cluster",
             )
@@ -254,8 +262,8 @@ def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
 def _of_holders(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
     """A notice for each of the subscriptions that keep the most beyond retention."""
     held = Counter[tuple[str, str]]()
-    for one in pchannels:
-        for holder in one.status.holders if one.status else ():
+    for pchannel in pchannels:
+        for holder in pchannel.status.holders if pchannel.status else ():
             held[holder.channel, holder.subscription] += holder.size_bytes
     for (channel, name), size_bytes in held.most_common(NAMED_HOLDERS):
         if size_bytes >= MUCH_HELD_BYTES:
@@ -269,7 +277,11 @@ def _of_holders(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
 
 def _of_clocks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
     """One notice for the ticks that are furthest ahead of their member's clock, and one for behind."""
-    offsets = [(one.status.ticks_ahead_min, one.node) for one in pchannels if one.status]
+    offsets = [
+        (pchannel.status.ticks_ahead_min, pchannel.node)
+        for pchannel in pchannels
+        if pchannel.status
+    ]
     ahead, behind = max(offsets, default=(0, "")), min(offsets, default=(0, ""))
     if ahead[0] > 0:
         yield Need(
@@ -337,12 +349,12 @@ def _disk_notices(
     disks = {disk.directory: disk for disk in disks_of(served)}
     # The logs in a bucket share the name "", and can be refused by full journals.
     by_directory: dict[str, list[PchannelStatus]] = {}
-    for status in (one.status for one in served if one.status):
+    for status in (log.status for log in served if log.status):
         by_directory.setdefault(status.disk.directory if status.disk else "", []).append(status)
     found, explained = list[Need](), set[str]()
     for directory, logs in sorted(by_directory.items()):
-        refusing = [one for one in logs if one.reason]
-        slowed = [one for one in logs if one.slowed_channels and one.slowed_by_disk]
+        refusing = [log for log in logs if log.reason]
+        slowed = [log for log in logs if log.slowed_channels and log.slowed_by_disk]
         closed = [name for name, why in waiting.items() if _blames(why, directory)]
         texts = []
         if refusing:
@@ -357,7 +369,7 @@ def _disk_notices(
             texts.append(f"Channels on {first_few(closed)} are unavailable{why}")
         if texts:
             explained.update(
-                closed, (one.pchannel for one in (logs if directory else refusing + slowed))
+                closed, (log.pchannel for log in (logs if directory else refusing + slowed))
             )
         if directory and (limits := _limits_text(disks[directory])):
             texts.append(limits)
@@ -369,12 +381,12 @@ def _disk_notices(
 
 def _slowed_text(logs: Sequence[PchannelStatus]) -> str:
     """Begin a sentence about the producers that these logs slow, with the lowest of their rates."""
-    names = list(dict.fromkeys(name for one in logs for name in one.slowed_channels))
-    more = sum(one.slowed_count - len(one.slowed_channels) for one in logs)
+    names = list(dict.fromkeys(name for log in logs for name in log.slowed_channels))
+    more = sum(log.slowed_count - len(log.slowed_channels) for log in logs)
     who = ", ".join(map(repr, names)) + f" and {more} more" * (more > 0)
     each = " for each channel" * (len(names) + more > 1)
-    rate_mb_s = min(one.slowed_bytes_s for one in logs) / 1e6
-    where = first_few([one.pchannel for one in logs])
+    rate_mb_s = min(log.slowed_bytes_s for log in logs) / 1e6
+    where = first_few([log.pchannel for log in logs])
     return f"Producers of {who} are slowed to {rate_mb_s:.2f} MB/s{each} on {where}"
 
 
@@ -388,7 +400,7 @@ def _refusal_text(logs: Sequence[PchannelStatus], directory: str) -> str:
     # A segment's own error names a file, and none of the remedies for channels.
     if _blames(reason, directory):
         reason = f"no room in {directory}. {MAKE_ROOM}"
-    where, who = first_few([one.pchannel for one in logs]), "they" if len(logs) > 1 else "it"
+    where, who = first_few([log.pchannel for log in logs]), "they" if len(logs) > 1 else "it"
     return f"No message has been written to {where} since {who} refused a write: {reason}."
 
 
@@ -483,22 +495,22 @@ def _producer_notices(state: ClusterState) -> list[Need]:
     """
     found: dict[tuple[str, str], HeldProducer] = {}
     for node in state.nodes:
-        for one in node.held_producers:
+        for producer in node.held_producers:
             # A newer member may know other causes.
-            if node.is_alive and one.cause in PRODUCER_ADVICE:
-                found.setdefault((one.client, one.host), one)
+            if node.is_alive and producer.cause in PRODUCER_ADVICE:
+                found.setdefault((producer.client, producer.host), producer)
     return [
         Need(level=NOTICE, text=_producer_text(found[key]), command=PRODUCER_MANUAL)
         for key in sorted(found)[:NAMED_PRODUCERS]
     ]
 
 
-def _producer_text(one: HeldProducer) -> str:
-    requests = "1 request" if one.requests == 1 else f"{one.requests} requests"
-    advice = PRODUCER_ADVICE[one.cause].format(
-        kilobytes=round(one.batch_bytes / 1000), requests=requests
+def _producer_text(producer: HeldProducer) -> str:
+    requests = "1 request" if producer.requests == 1 else f"{producer.requests} requests"
+    advice = PRODUCER_ADVICE[producer.cause].format(
+        kilobytes=round(producer.batch_bytes / 1000), requests=requests
     )
     return (
-        f"Kafka producer {one.client!r} at {one.host} is held back by its own settings on topic "
-        f"{one.topic!r}: {advice}"
+        f"Kafka producer {producer.client!r} at {producer.host} is held back by its own settings on topic "
+        f"{producer.topic!r}: {advice}"
     )

@@ -59,13 +59,13 @@ class Observed:
 def findings_of(seen: Observed, *, may_see_rules: bool) -> list[Need]:
     """Return all that needs attention, with problems before notices."""
     survey = seen.survey
-    unreachable = [one for one in seen.journals if one.node not in seen.answering]
+    unreachable = [journal for journal in seen.journals if journal.node not in seen.answering]
     found = [] if seen.state is None else needs_of(seen.state, seen.journals, seen.parts)
     found += [] if seen.state is None else short_of_memory(seen.state.nodes)
     found += silent_journals(unreachable, seen.now_ms, PROBLEM)
     if survey.stop_reason:
         found.append(Need(level=PROBLEM, text=survey.stop_reason, command="woodpecker repair"))
-    found += [Need(level=PROBLEM, text=one.text, command=one.command) for one in survey.holds]
+    found += [Need(level=PROBLEM, text=hold.text, command=hold.command) for hold in survey.holds]
     found += [*seen.gaps, *seen.of_mirrors, *survey.open_ports]
     if seen.backup_ms == 0:
         found.append(
@@ -114,7 +114,7 @@ def _of_rules(rules: Rules, prefixes: set[str]) -> Iterator[Need]:
     """Name the rules that match nobody. A DENY is a problem if tokens may be evading it."""
     found = unmatched(rules, prefixes)
     denied = {acl.principal for acl in rules.acls if acl.is_deny}
-    for principal in sorted(found, key=lambda one: one not in denied)[:MOST_RULES]:
+    for principal in sorted(found, key=lambda rule: rule not in denied)[:MOST_RULES]:
         yield Need(
             level=PROBLEM if prefixes and principal in denied else NOTICE,
             text=f"The {found[principal]}.",

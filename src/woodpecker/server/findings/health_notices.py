@@ -29,7 +29,7 @@ def health_notices(state: ClusterState, level: str) -> list[Need]:
     texts = list(of_members.values())
     if state.store_fault:
         texts.insert(0, f"No member can use the store: {state.store_fault}.")
-    if links := [f"{one.source} cannot reach {one.target}" for one in state.broken_links]:
+    if links := [f"{link.source} cannot reach {link.target}" for link in state.broken_links]:
         more = len(links) - LINKS_MAX_COUNT
         named = ", ".join(links[:LINKS_MAX_COUNT]) + f", and {more} more" * (more > 0)
         texts.append(f"The network between members is broken: {named}. Check routes and firewalls.")
@@ -41,14 +41,14 @@ def silent_journals(journals: Iterable[NodeRecord], now_ms: int, level: str) -> 
     return [
         Need(
             level=level,
-            text=f"Journal {one.node} has stopped sending heartbeats. Check its process, its disk "
+            text=f"Journal {journal.node} has stopped sending heartbeats. Check its process, its disk "
             "and its access to the store.",
             command=MANUAL,
         )
-        for one in journals
-        if one.is_up
-        and one.state in (NodeState.ACTIVE, NodeState.DRAINING)
-        and not is_beating(one, now_ms)
+        for journal in journals
+        if journal.is_up
+        and journal.state in (NodeState.ACTIVE, NodeState.DRAINING)
+        and not is_beating(journal, now_ms)
     ]
 
 

@@ -41,7 +41,9 @@ async def open_ports(client: Client, access: Access, members: Mapping[str, str])
 
 async def _open_at(access: Access, addresses: Sequence[str]) -> str:
     """Return an address at which other machines get in without a login, or ""."""
-    remote = [one for one in addresses if not is_loopback(parse_address(one, "address")[0])]
+    remote = [
+        address for address in addresses if not is_loopback(parse_address(address, "address")[0])
+    ]
     if not remote:
         return ""
     stranger = replace(access, secret=b"", secret_file=None, key="", key_file=None)

@@ -26,8 +26,10 @@ async def _of_pchannels(store: Client, wanted: int) -> str:
     if counters is None or not counters.pchannels:
         return ""
     # The counter also includes the logs that another coordinator is still creating.
-    found = [each.record for each in (await records.all(PCHANNELS)).values()]
-    dedicated = sum(one.is_own and not (one.mode or is_restored(one.name)) for one in found)
+    found = [pchannel.record for pchannel in (await records.all(PCHANNELS)).values()]
+    dedicated = sum(
+        pchannel.is_own and not (pchannel.mode or is_restored(pchannel.name)) for pchannel in found
+    )
     shared = counters.pchannels - dedicated
     if shared == wanted:
         return ""

@@ -171,9 +171,9 @@ class KafkaRole:
         """Return the advertised address of each listener as (listener name, host, port)."""
         known_by, _ = parse_address(self._streaming.ready.address, "--advertise")
         told = []
-        for one in self.listeners:
-            host = known_by if one.host in ANY_HOST else one.host
-            told.append((one.name, *(one.told or (host, one.port))))
+        for listener in self.listeners:
+            host = known_by if listener.host in ANY_HOST else listener.host
+            told.append((listener.name, *(listener.told or (host, listener.port))))
         return told
 
     # --- status and metrics ---

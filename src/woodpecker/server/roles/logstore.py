@@ -365,7 +365,7 @@ class LogStoreRole:
             return settings.allows_anonymous or is_loopback(settings.http[0])
         if (credential := credential_in(shown)) is None:
             return False
-        if not any(hmac.compare_digest(credential.encode(), b":" + one) for one in secrets):
+        if not any(hmac.compare_digest(credential.encode(), b":" + secret) for secret in secrets):
             raise WrongLogin
         return True
 

@@ -105,7 +105,7 @@ class RolloutRole:
         for attempt in range(TRIES):
             await process.runtime.sleep_ms(PAUSE_MS if attempt else 0)
             # The rollout may be turning TLS on or off for that port.
-            asked = (asyncio.to_thread(_ask, self._address, one) for one in ("http", "https"))
+            asked = (asyncio.to_thread(_ask, self._address, scheme) for scheme in ("http", "https"))
             for peer in await asyncio.gather(*asked):
                 if peer is not None and peer.ready:
                     return peer

@@ -100,7 +100,7 @@ def _token_metrics(verifier: TokenVerifier) -> list[Metric]:
     for verdict in TokenVerdict:
         checks.add_metric([verdict], verifier.verdicts[verdict])
     meaning = "1 if the last request for the keys of every OAuth issuer succeeded"
-    is_up = all(one.keys and not one.trouble for one in verifier.issuers.values())
+    is_up = all(issuer.keys and not issuer.trouble for issuer in verifier.issuers.values())
     return [checks, GaugeMetricFamily(PREFIX + ISSUER_UP, meaning, value=is_up)]
 
 

@@ -77,7 +77,7 @@ def make_kafka_settings(
     Raises: InvalidRequest.
     """
     text = values.get("kafka")
-    numbers = {one: values[name] for name, one in BROKER.items() if name in values}
+    numbers = {attribute: values[name] for name, attribute in BROKER.items() if name in values}
     broker = BrokerSettings(auto_create=is_on(values, "kafka_auto_create"), **numbers)
     if broker.session_min_ms > broker.session_max_ms:
         raise InvalidRequest(
@@ -215,7 +215,9 @@ def _is_exposed(host: str, access: Access, kafka: KafkaSettings | None, *, is_me
     hosts = [] if access.tls_ca is not None and access.asks_certificates else [host]
     if kafka is not None and not kafka.asks_certificates:
         usual = [host] if is_member else []
-        hosts += usual if kafka.listeners is None else [one.host for one in kafka.listeners]
+        hosts += (
+            usual if kafka.listeners is None else [listener.host for listener in kafka.listeners]
+        )
     return not all(map(is_loopback, hosts))
 
 
@@ -265,7 +267,9 @@ def with_test_settings(stream: StreamSettings, environ: Mapping[str, str]) -> St
 
     Raises: InvalidRequest: an item does not name a field of ``StreamSettings`` and a number.
     """
-    numbers = {one.name for one in fields(stream) if isinstance(getattr(DEFAULTS, one.name), int)}
+    numbers = {
+        spec.name for spec in fields(stream) if isinstance(getattr(DEFAULTS, spec.name), int)
+    }
     changes: dict[str, Any] = {}
     for item in filter(None, environ.get(TEST_VARIABLE, "").split(",")):
         found = re.fullmatch(r"\s*(\w+)=([0-9]{1,18})\s*", item)

@@ -47,7 +47,7 @@ def worker_settings(first: ProcessSettings, number: int) -> ProcessSettings:
     """
     step, kafka = number - 1, first.kafka
     if kafka is not None:
-        listeners = tuple(_next_listener(one, step) for one in kafka.listeners or ())
+        listeners = tuple(_next_listener(listener, step) for listener in kafka.listeners or ())
         kafka = replace(kafka, listeners=listeners)
     return replace(
         first,

@@ -544,7 +544,9 @@ class Authorizer:
         head = credential[: MAX_NAME_CHARS + 1]
         names = [head[:at] for at, char in enumerate(head) if char == ":"] or [""]
         # The refusal repeats the name, so it must not include a part of the password.
-        name = next((one for one in names if self._user(one) is not None), names[0])
+        name = next(
+            (candidate for candidate in names if self._user(candidate) is not None), names[0]
+        )
         return self.plain(name, credential[len(name) + 1 :])
 
     def plain(self, name: str, key: str) -> Principal:
@@ -612,7 +614,7 @@ class Authorizer:
         """Derive and cache a secret's SCRAM key, so that login attempts cannot stall the loop."""
         if (secret, hash_name) not in self._scram_secrets:
             valid = self._keyring.all
-            known = {key: one for key, one in self._scram_secrets.items() if key[0] in valid}
+            known = {key: stored for key, stored in self._scram_secrets.items() if key[0] in valid}
             known[secret, hash_name] = stored_of(
                 salted(secret, _CLUSTER_SALT, hash_name), hash_name
             )
@@ -678,7 +680,10 @@ def passes_of(keyring: Keyring) -> list[SigningKey]:
 def _matching_credential(user: User, text: bytes) -> bytes | None:
     """Return the stored hash of the user's key or password that equals ``text``, if one does."""
     ways = [(user.salt, "sha256", ITERATIONS)] if user.keys else []
-    ways += [(one.salt, HASHES[one.mechanism], one.iterations) for one in user.passwords]
+    ways += [
+        (password.salt, HASHES[password.mechanism], password.iterations)
+        for password in user.passwords
+    ]
     for salt, hash_name, iterations in dict.fromkeys(ways):
         made = stored_of(salted(text, salt, hash_name, iterations), hash_name).stored
         if any(hmac.compare_digest(made, known) for known in user.credentials):

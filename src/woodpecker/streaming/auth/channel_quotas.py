@@ -47,7 +47,7 @@ class ChannelQuotas:
             return await ask(request)
         found = (await ask(Locate(names=(request.name,)))).channels
         if isinstance(request, ChangeChannel):
-            is_growing = any(wanted > one.partitions and not one.topic for one in found)
+            is_growing = any(wanted > channel.partitions and not channel.topic for channel in found)
         else:
             is_growing = not found
         async with AsyncExitStack() as reserved:

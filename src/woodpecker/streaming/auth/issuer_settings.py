@@ -31,9 +31,9 @@ def configured(setting: Callable[[str], Any]) -> tuple[IssuerSettings, ...]:
     """Return the issuers that the settings name. Raises: InvalidRequest."""
     given = {part: str(setting(f"oauth_{part}") or usual) for part, usual in _DEFAULTS.items()}
     found = [] if given == _DEFAULTS else [_checked("", given)]
-    found += [_checked(*each) for each in named_issuers(setting("oauth_issuers")).items()]
+    found += [_checked(*pair) for pair in named_issuers(setting("oauth_issuers")).items()]
     # Audiences alone do not keep two issuers apart, because a client can often choose its own.
-    sources = [(one.name, one.jwks_url) for one in found]
+    sources = [(other.name, other.jwks_url) for other in found]
     if twice := next((name for name, url in sources if sources.count((name, url)) > 1), ""):
         raise InvalidRequest(
             f"the issuer {twice} is configured twice with the same keys: give each its own "
@@ -48,7 +48,9 @@ def named_issuers(text: str | None) -> dict[str, dict[str, str]]:
         tables = json.loads(text or "{}", object_pairs_hook=_without_repeats)
     except (ValueError, RecursionError):
         tables = None
-    if not isinstance(tables, dict) or not all(isinstance(one, dict) for one in tables.values()):
+    if not isinstance(tables, dict) or not all(
+        isinstance(table, dict) for table in tables.values()
+    ):
         raise InvalidRequest(
             "oauth_issuers must have a table for each issuer, or be JSON such as "
             '{"pods": {"issuer": "https://...", "audience": "woodpecker"}}'
@@ -77,7 +79,7 @@ def _completed(label: str, table: Mapping[str, Any]) -> dict[str, str]:
         if part not in _DEFAULTS:
             raise InvalidRequest(f"unknown setting {name!r}: {nearest(part, _DEFAULTS)}")
         items = value if part in _LISTS and isinstance(value, list) else [value]
-        if not items or not all(isinstance(one, str) and one for one in items):
+        if not items or not all(isinstance(element, str) and element for element in items):
             raise InvalidRequest(f"{name} must be text")
         given[part] = ",".join(items)
     if given["proxy"].lower() in ("off", "no", "false"):
@@ -94,7 +96,9 @@ def _checked(label: str, given: Mapping[str, str]) -> IssuerSettings:
     )
     named = found.setting
     if not found.name:
-        part = next((one for one in _DEFAULTS if given[one] != _DEFAULTS[one]), "audience")
+        part = next(
+            (setting for setting in _DEFAULTS if given[setting] != _DEFAULTS[setting]), "audience"
+        )
         raise InvalidRequest(f"the setting {named(part)} needs {named('issuer')}")
     if not found.audiences:
         raise InvalidRequest(

@@ -73,11 +73,11 @@ def _strong_key(data: dict[str, Any]) -> jwk.Key:
 def readings(text: str, issuers: Sequence[IssuerSettings], now_us: int) -> list[UnverifiedToken]:
     """Read a token once for each issuer that accepts its claims. Raises: TokenRefused: none does."""
     signed, claims = _parsed(text)
-    named = [one for one in issuers if one.name == claims.get("iss")]
+    named = [candidate for candidate in issuers if candidate.name == claims.get("iss")]
     if not named:
-        names = dict.fromkeys(one.name for one in issuers)
+        names = dict.fromkeys(candidate.name for candidate in issuers)
         raise invalid(f"it is not from the issuer {' or '.join(names)}")
-    audiences = dict.fromkeys(audience for one in named for audience in one.audiences)
+    audiences = dict.fromkeys(audience for candidate in named for audience in candidate.audiences)
     found, refusal = [], invalid(f"it is not meant for the audience {' or '.join(audiences)}")
     for issuer in named:
         try:

@@ -192,7 +192,9 @@ class Reader:
     def begin_turn(self, rate: ReadRate, size_bytes: int) -> None:
         """Receive a turn. Only ``ReadRate`` calls this."""
         self._lines.pop(rate, None)
-        self._left = {one: left for one, left in self._left.items() if left > 0 and one.bytes_s}
+        self._left = {
+            other: left for other, left in self._left.items() if left > 0 and other.bytes_s
+        }
         self._left[rate] = size_bytes
         self._on_turn()
 

@@ -129,12 +129,14 @@ def _act_of(request: Request[Any]) -> str:
 def without_settings(channel: requests.Channel, *, may_write: bool = False) -> requests.Channel:
     """Return what a caller without ``Action.SEE_SETTINGS`` may know of a channel."""
     # A mirror that hid its state would be taken for a promoted one.
-    shown = [one for one in channel.attributes if one[0].startswith(MIRROR_PREFIX)]
+    shown = [
+        attribute for attribute in channel.attributes if attribute[0].startswith(MIRROR_PREFIX)
+    ]
     # Clients must not write dead letters to a compacted channel, or back to one. A writer can find
     # this out anyway, because such a channel refuses messages without a key.
     if may_write and policy_of(channel.attributes).compact:
         names = (PREFIX + POLICY, ACTIVE_PREFIX + POLICY)
-        shown += [one for one in channel.attributes if one[0] in names]
+        shown += [attribute for attribute in channel.attributes if attribute[0] in names]
     return replace(
         channel,
         retention_age_s=None,
@@ -316,7 +318,9 @@ async def _list(
         # ACLs can hide a whole page, and a client could not continue after an empty one.
         while True:
             page = await ask(asked)
-            found += [one for one in _seen(authorizer, page.channels) if grant.fits(one.name)]
+            found += [
+                channel for channel in _seen(authorizer, page.channels) if grant.fits(channel.name)
+            ]
             has_more = page.more and names.endswith("*")
             if len(found) > request.limit or (has_more and (found or not page.channels)):
                 return requests.Channels(channels=found[: request.limit], more=True)

@@ -58,12 +58,12 @@ class TokenVerifier:
         except ImportError as error:
             raise InvalidRequest(NEEDS_EXTRA) from error
         self.issuers = {
-            one.label: issuer_keys.IssuerKeys(
-                one, runtime, fetch or _fetch, records, self._withdrawn
+            issuer.label: issuer_keys.IssuerKeys(
+                issuer, runtime, fetch or _fetch, records, self._withdrawn
             )
-            for one in issuers
+            for issuer in issuers
         }
-        self.prefixes = token_prefixes({one.label: one.groups_claim for one in issuers})
+        self.prefixes = token_prefixes({issuer.label: issuer.groups_claim for issuer in issuers})
         self.verdicts: Counter[TokenVerdict] = Counter()
         self.on_withdrawal: Callable[[], None] = lambda: None
         self._parse: Callable[[str], list[UnverifiedToken]] = lambda text: jose.readings(
@@ -77,8 +77,8 @@ class TokenVerifier:
     def start(self) -> None:
         """Begin to fetch the keys. This does not wait, so other logins work without an issuer."""
         self._tasks = [
-            self._runtime.spawn(one.follow(), "fetch the issuer's keys")
-            for one in self.issuers.values()
+            self._runtime.spawn(issuer.follow(), "fetch the issuer's keys")
+            for issuer in self.issuers.values()
         ]
 
     async def close(self) -> None:
@@ -108,15 +108,17 @@ class TokenVerifier:
 
     def _verified(self, readings: Sequence[UnverifiedToken]) -> VerifiedToken | None:
         """[C300] Return the one reading that its issuer has signed. Raises: TokenRefused."""
-        results = (one.verify(self.issuers[one.issuer.label].usable) for one in readings)
-        found = [one for one in results if one is not None]
+        results = (
+            reading.verify(self.issuers[reading.issuer.label].usable) for reading in readings
+        )
+        found = [result for result in results if result is not None]
         if len(found) > 1:
             raise invalid("it fits several issuers, which share a key: give each its own keys")
         return found[0] if found else None
 
     async def _with_new_keys(self, text: str, readings: Sequence[UnverifiedToken]) -> VerifiedToken:
         """An issuer may have a new key, also under the id of an old one. Raises: TokenRefused."""
-        sources = [self.issuers[one.issuer.label] for one in readings]
+        sources = [self.issuers[reading.issuer.label] for reading in readings]
         outage = None
         for keys in sources:
             try:
@@ -138,7 +140,9 @@ class TokenVerifier:
     def forget_expired(self) -> None:
         """Free the memory of the tokens that have expired."""
         now_us = self._runtime.now_us()
-        self._known = {key: one for key, one in self._known.items() if one.left_ms(now_us) > 0}
+        self._known = {
+            key: token for key, token in self._known.items() if token.left_ms(now_us) > 0
+        }
 
     def _withdrawn(self) -> None:
         self.on_withdrawal()

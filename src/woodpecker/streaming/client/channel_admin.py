@@ -38,9 +38,9 @@ class ChannelAdmin(QueueAdmin):
         """
         found = await together(SubscriptionAdmin.all, await self._admins())
         states = [
-            replace(one, partition=at, position=self._placed(one.position, at))
-            for at, each in enumerate(found)
-            for one in each
+            replace(state, partition=at, position=self._placed(state.position, at))
+            for at, partition_states in enumerate(found)
+            for state in partition_states
         ]
         return sorted(states, key=lambda state: (state.name, state.partition))
 
@@ -56,7 +56,7 @@ class ChannelAdmin(QueueAdmin):
             Unavailable: No leader answered in time.
         """
         admins = await self._admins()
-        return sum_of(await together(lambda one: one.lag(cursor, count_for_s), admins))
+        return sum_of(await together(lambda admin: admin.lag(cursor, count_for_s), admins))
 
     async def count(self, start: StartInput = "earliest", *, count_for_s: float = 5.0) -> Lag:
         """Count the messages from ``start`` to the end of the channel by reading them.
@@ -70,7 +70,7 @@ class ChannelAdmin(QueueAdmin):
             Unavailable: No leader answered in time.
         """
         begin, admins = await self._from(start)
-        return sum_of(await together(lambda one: one.count_from(begin, count_for_s), admins))
+        return sum_of(await together(lambda admin: admin.count_from(begin, count_for_s), admins))
 
     async def reset_subscription(self, cursor: str, start: StartInput) -> Position:
         """Move a subscription to ``start``, which takes the same values as in ``consume``.
@@ -87,9 +87,9 @@ class ChannelAdmin(QueueAdmin):
             Unavailable: No leader answered in time.
         """
         begin, admins = await self._from(start)
-        if admins[1:] and any(one.is_ordered for one in await admins[0].queues(cursor)):
-            await together(lambda one: one.check_key_order(cursor, begin), admins)
-        return self._placed((await together(lambda one: one.reset(cursor, begin), admins))[0])
+        if admins[1:] and any(queue.is_ordered for queue in await admins[0].queues(cursor)):
+            await together(lambda admin: admin.check_key_order(cursor, begin), admins)
+        return self._placed((await together(lambda admin: admin.reset(cursor, begin), admins))[0])
 
     async def trim(
         self,

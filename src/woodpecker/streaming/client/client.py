@@ -440,7 +440,9 @@ class StreamingClient:
             properties=as_properties(properties),
             remember_s=remember_s,
         )
-        return {name: one.of(done.origins.get(name)) for name, one in done.positions.items()}
+        return {
+            name: position.of(done.origins.get(name)) for name, position in done.positions.items()
+        }
 
     def _check(self) -> Lanes:
         if self._lanes is None:

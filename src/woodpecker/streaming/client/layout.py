@@ -166,7 +166,7 @@ class Layout:
             return self.is_stale
         # A handle to partition 0 is not told when its channel grows.
         found = await self._locate(waits=False)
-        return found is None or any(one.partitions > 1 for one in found.channels)
+        return found is None or any(channel.partitions > 1 for channel in found.channels)
 
     async def settle(self, subscription: str, *, waits: bool) -> Sequence[ChannelInfo]:
         """Return the partitions that will not inherit what was just done in partition 0 [C152].
@@ -283,7 +283,7 @@ class Layouts:
 
     def _announced(self, vcids: Sequence[int] | None) -> None:
         self.announcements += 1
-        affected = [one for one in self._all if vcids is None or one.first.vcid in vcids]
+        affected = [other for other in self._all if vcids is None or other.first.vcid in vcids]
         for number, layout in enumerate(affected):
             layout.doubt()
             if layout.followers or number < EAGER_HANDLES:

@@ -52,5 +52,5 @@ async def partitions_of(
     found = (await ask_coordinator(env, Locate(names=names, cached=cached), what)).channels
     if len(found) < len(names):
         raise NotFound(f"channel {first.name!r} is being deleted")
-    by_name = {one.name: one for one in found}
-    return [first, *(by_name[one] for one in names)]
+    by_name = {channel.name: channel for channel in found}
+    return [first, *(by_name[name] for name in names)]

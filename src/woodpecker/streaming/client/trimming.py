@@ -80,9 +80,13 @@ async def _trim(
     # A trim does not split a transaction or a Kafka batch.
     position = replace(found, index=0)
     behind = [
-        one for one in cursors if one.done < position and await _has_left(standing, one, position)
+        cursor
+        for cursor in cursors
+        if cursor.done < position and await _has_left(standing, cursor, position)
     ]
-    lagging = {one.cursor: one.done for one in behind} | await _queues_behind(standing, position)
+    lagging = {state.cursor: state.done for state in behind} | await _queues_behind(
+        standing, position
+    )
     held_by = None
     if lagging and not force:
         held_by = min(lagging, key=lagging.__getitem__)
@@ -94,9 +98,9 @@ async def _trim(
         max(position, await standing.first_from(BEGINNING)) if found.index or held_by else position
     )
     if not dry_run:
-        for one in cursors:
-            if one.done < position and one not in behind:
-                await _move(standing, one, position)
+        for cursor in cursors:
+            if cursor.done < position and cursor not in behind:
+                await _move(standing, cursor, position)
         await standing.trim(position.seq, force=force)
     return ChannelTrim(
         position=kept,
@@ -112,12 +116,17 @@ async def _trim(
 async def _queues_behind(standing: SubscriptionAdmin, position: Position) -> dict[str, Position]:
     """Return the positions of the shared subscriptions that hold a message below ``position``."""
     return {
-        one.name: one.position
-        for one in await standing.shared()
-        if one.queue is not None
-        and one.queue.holds_retention
-        and one.position < position
-        and (one.queue.waiting or one.queue.running or one.queue.delayed or one.queue.rejected)
+        state.name: state.position
+        for state in await standing.shared()
+        if state.queue is not None
+        and state.queue.holds_retention
+        and state.position < position
+        and (
+            state.queue.waiting
+            or state.queue.running
+            or state.queue.delayed
+            or state.queue.rejected
+        )
     }
 
 

@@ -495,7 +495,9 @@ class OpenBatch:
 
 def unpack(batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) -> list[Record]:
     """Return all records of a batch in one step, for tests and tools. Raises: as ``OpenBatch``."""
-    return [one for part in OpenBatch(batch, max_bytes=max_bytes).scan() for one in part.records()]
+    return [
+        record for part in OpenBatch(batch, max_bytes=max_bytes).scan() for record in part.records()
+    ]
 
 
 def _read_part(data: bytes, begin: int, count: int, base_ms: int) -> tuple[RecordColumns, str]:

@@ -45,7 +45,7 @@ def encode_part(part: Part) -> bytes:
         marks.offsets,
         marks.times_ms,
     )
-    wire = _Part(begin=part.begin, end=part.end, columns=[_to_bytes(one) for one in columns])
+    wire = _Part(begin=part.begin, end=part.end, columns=[_to_bytes(column) for column in columns])
     body = msgspec.msgpack.encode(wire)
     rest = len(body).to_bytes(4, "little") + compress(ZSTD, body)
     return MAGIC + bytes((FORMAT,)) + xxh3_128(rest).digest() + rest

@@ -178,7 +178,7 @@ class _Body(Generic[R]):
 
 # These are made on import, because msgspec can crash when two threads first describe the same class.
 # mypy takes no variable as the argument of a generic class; msgspec needs the real one.
-_DECODERS: dict[type[object], Decoder[Any]] = {one: Decoder(_Body[one]) for one in _KINDS}  # type: ignore[valid-type]
+_DECODERS: dict[type[object], Decoder[Any]] = {kind: Decoder(_Body[kind]) for kind in _KINDS}  # type: ignore[valid-type]
 
 
 def encode(record: object, *, nonce: str) -> bytes:

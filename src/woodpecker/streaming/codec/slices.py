@@ -353,9 +353,9 @@ def joined_slice(
         first_tick=old[0].first_tick,
         newest_ms=max(map(_NEWEST, rows)),
         messages=sum(map(_MESSAGES, old)),
-        content_bytes=sum(one.content_bytes for one in old),
-        tombstones_us=max(one.tombstones_us for one in old),
-        has_unreadable=any(one.has_unreadable for one in old),
+        content_bytes=sum(slice_.content_bytes for slice_ in old),
+        tombstones_us=max(slice_.tombstones_us for slice_ in old),
+        has_unreadable=any(slice_.has_unreadable for slice_ in old),
     )
     return made, index
 

@@ -287,7 +287,9 @@ class Assigner:
             leave=record.owner is not None and self._leaving.get(name) == record.owner.node,
             move_to=self._wished(record),
             is_reported=self._reports.get(name) == record.term,
-            ancestors_term=max((one.record.term for one in ancestors if one), default=0),
+            ancestors_term=max(
+                (ancestor.record.term for ancestor in ancestors if ancestor), default=0
+            ),
         )
 
     def _choose(self, record: PchannelRecord, avoid: Collection[str]) -> NodeLife | None:

@@ -178,7 +178,11 @@ class BroadcastAppends:
         number = partition_number(found)
         return [
             BroadcastResult(
-                channel=channel, seq=one.seq, tick=one.tick, partition=number, term=one.term
+                channel=channel,
+                seq=position.seq,
+                tick=position.tick,
+                partition=number,
+                term=position.term,
             )
-            for one in positions
+            for position in positions
         ]

@@ -111,8 +111,10 @@ class BroadcastExpirer:
     async def _sweep(self) -> None:
         self._next_s = math.inf
         page = await self._records.page(BROADCAST_EXPIRIES, limit=AT_ONCE)
-        due = [one for one in page if one.record.due_s <= self._now_s()]
-        await in_pool(self._remove, [number for one in due for number in one.record.ids], AT_ONCE)
+        due = [stored for stored in page if stored.record.due_s <= self._now_s()]
+        await in_pool(
+            self._remove, [number for stored in due for number in stored.record.ids], AT_ONCE
+        )
         removed = await in_pool(self._remove_expiry, due, AT_ONCE)
         if len(due) < len(page):
             self._next_s = min(self._next_s, page[len(due)].record.due_s)

@@ -230,7 +230,7 @@ class BroadcastManager:
             times.append(request.remember_s)
             if problem := broadcasts.problem_of(request.properties):
                 raise _refused(ErrorCode.INVALID, problem)
-        if not all(0 <= one <= broadcasts.REMEMBER_MAX_S for one in times):
+        if not all(0 <= seconds <= broadcasts.REMEMBER_MAX_S for seconds in times):
             text = f"a key can be remembered for 1 to {broadcasts.REMEMBER_MAX_S} seconds"
             raise _refused(ErrorCode.INVALID, text)
 
@@ -287,9 +287,10 @@ class BroadcastManager:
         channels -= set(map(broadcasts.channel_of, compress(successors, held)))
         reached = set(done.targets)
         return [
-            one
-            for one in targets
-            if broadcasts.channel_of(one) in channels and (one.name, one.vcid) not in reached
+            target
+            for target in targets
+            if broadcasts.channel_of(target) in channels
+            and (target.name, target.vcid) not in reached
         ]
 
     async def _has_copy(self, done: BroadcastRecord, successor: VchannelRecord) -> bool:
@@ -466,8 +467,10 @@ class BroadcastManager:
             await backoff.pause()
 
     async def _settle(self, task: _Task, outcomes: Mapping[str, Outcome]) -> None:
-        results = [one for one in outcomes.values() if isinstance(one, BroadcastResult)]
-        faults = {name: str(one) for name, one in outcomes.items() if isinstance(one, Refused)}
+        results = [outcome for outcome in outcomes.values() if isinstance(outcome, BroadcastResult)]
+        faults = {
+            name: str(outcome) for name, outcome in outcomes.items() if isinstance(outcome, Refused)
+        }
         decide = partial(_settled, results=results, faults=faults)
         # Leaders refuse a broadcast that a successor has finished. If its record has expired too,
         # MinIO would ignore the version and bring it back parked, so this reads it first.
@@ -512,7 +515,9 @@ class BroadcastManager:
     async def _take_over(self, numbers: Sequence[int]) -> None:
         """Continue the broadcasts of listed ids that no task here uses, or release the ids."""
         found = await in_waves(self._of_id, numbers, CHECKS_AT_ONCE)
-        done = [one.record for one in found if one.record.state is BroadcastState.DONE]
+        done = [
+            broadcast.record for broadcast in found if broadcast.record.state is BroadcastState.DONE
+        ]
         for stored in found:
             record = stored.record
             # If a task here has the same key, the id is taken over after that task has given up.
@@ -535,7 +540,13 @@ class BroadcastManager:
     async def _take_over_unused(self) -> None:
         """Resolve the ids left listed by a lost response or by a broadcast that never began."""
         used = {task.number for task in self._tasks.values()}
-        await self._take_over([one for one in self._ids.counters.unfinished if one not in used])
+        await self._take_over(
+            [
+                broadcast_id
+                for broadcast_id in self._ids.counters.unfinished
+                if broadcast_id not in used
+            ]
+        )
 
 
 def _abandon(task: _Task) -> None:
@@ -616,9 +627,9 @@ def _as_named(info: BroadcastInfo, names: Sequence[str]) -> BroadcastInfo:
     }
     return replace(
         info,
-        positions={renamed.get(name, name): one for name, one in info.positions.items()},
+        positions={renamed.get(name, name): position for name, position in info.positions.items()},
         skipped={renamed.get(name, name): why for name, why in info.skipped.items()},
-        origins={renamed.get(name, name): one for name, one in info.origins.items()},
+        origins={renamed.get(name, name): origin for name, origin in info.origins.items()},
     )
 
 
@@ -651,7 +662,9 @@ async def wait_for_quotas(
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text)) from None
 
     if rules is not None and rules.quotas:
-        await in_waves(check, [one for one in targets if _is_limited(rules, one)], CHECKS_AT_ONCE)
+        await in_waves(
+            check, [target for target in targets if _is_limited(rules, target)], CHECKS_AT_ONCE
+        )
 
 
 def _is_limited(rules: Rules, target: VchannelRecord) -> bool:

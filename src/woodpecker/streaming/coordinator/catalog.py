@@ -128,7 +128,7 @@ class ChannelCatalog:
         keys = [VCHANNELS.key(name) for name in names]
         if not await self._is_ready():
             seen = await in_waves(self._records.load, keys, RECORDS_AT_ONCE)
-            return _active(one.record for one in seen)
+            return _active(sighting.record for sighting in seen)
         if not all(map(self._is_active, names)):
             # Another coordinator may have created them [C173].
             await self._prove()
@@ -170,7 +170,7 @@ class ChannelCatalog:
             until=until.changes,
             latest=self._changes.version.changes,
             starts_empty=not self._changes.reaches(since),
-            channels=[as_channel(one) for one in _active(map(self._channels.get, names))],
+            channels=[as_channel(record) for record in _active(map(self._channels.get, names))],
             removed=[name for name in names if not self._is_active(name)],
         )
 
@@ -290,4 +290,4 @@ def _unless_deleted(record: VchannelRecord | None) -> VchannelRecord | None:
 
 
 def _active(records: Iterable[VchannelRecord | None]) -> list[VchannelRecord]:
-    return [one for one in records if one is not None and one.state is Life.ACTIVE]
+    return [record for record in records if record is not None and record.state is Life.ACTIVE]

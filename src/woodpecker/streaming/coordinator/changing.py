@@ -189,11 +189,11 @@ class Changes:
         return await self._in_order(record, record.partitions)
 
     async def _in_order(self, topic: VchannelRecord, count: int) -> list[VchannelRecord]:
-        found = {one.name: one for one in (topic, *await self._partitions.of(topic))}
+        found = {record.name: record for record in (topic, *await self._partitions.of(topic))}
         names = [partition_name(topic.name, at) for at in range(count)]
         if not found.keys() >= set(names):
             raise no_channel(topic.name)
-        return [found[one] for one in names]
+        return [found[name] for name in names]
 
     async def _change_source(
         self,
@@ -277,7 +277,9 @@ class Changes:
             # Leaders cache the settings of a topic, and read them again when they are told an age.
             told = [after, *await self._partitions.of(after)]
             retention = retention_of(after)
-            await in_waves(lambda one: self._tell_leader(one, retention), told, CHANGED_AT_ONCE)
+            await in_waves(
+                lambda partition: self._tell_leader(partition, retention), told, CHANGED_AT_ONCE
+            )
         return after
 
     async def _resend(self, record: VchannelRecord) -> bool:
@@ -333,7 +335,7 @@ class Changes:
         # The policy goes first, because its version also keeps out delayed orders for an age.
         if policy != DEFAULT_POLICY:
             await send_policy(self._owners, [*others, topic], policy)
-        await in_waves(lambda one: self._keep(one, retention), others, CHANGED_AT_ONCE)
+        await in_waves(lambda partition: self._keep(partition, retention), others, CHANGED_AT_ONCE)
         await self._tell_leader(topic, retention)
 
     async def _grow(self, record: VchannelRecord, request: ChangeChannel) -> int:

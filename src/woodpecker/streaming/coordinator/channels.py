@@ -158,7 +158,7 @@ class ChannelManager:
         """Return those of the named channels that exist. Raises: Unavailable."""
         found = await self.catalog.find(request.names)
         if not request.cached:
-            await together(self._await_cover, [one for one in found if needs_cover(one)])
+            await together(self._await_cover, [record for record in found if needs_cover(record)])
         return Channels(channels=[self._described(record) for record in found])
 
     async def _await_cover(self, record: VchannelRecord) -> None:
@@ -229,7 +229,7 @@ class ChannelManager:
         if not topic or number != "0":
             return
         found = await self.catalog.find([name, topic])
-        if [(one.name, one.topic) for one in found] == [(topic, "")]:
+        if [(record.name, record.topic) for record in found] == [(topic, "")]:
             text = f"{name!r} is partition 0 of channel {topic!r}: open it, or use another name"
             raise _refused(ErrorCode.EXISTS, text)
 
@@ -404,7 +404,7 @@ class ChannelManager:
         names, self._unnoted = self._unnoted, set()
         found = filter(None, map(self.catalog.channels.get, names))
         try:
-            if vcids := {one.vcid for one in found if is_protected(one.attributes)}:
+            if vcids := {record.vcid for record in found if is_protected(record.attributes)}:
                 await self._notes.note_protected(vcids - await self._notes.protected())
         except WoodpeckerError:
             self._unnoted |= names
@@ -546,7 +546,7 @@ class ChannelManager:
                 # An operation that has only just begun is still being finished by its caller.
                 waiting = list(self._unfinished)
                 await self._runtime.sleep_ms(FINISH_AGAIN_MS)
-                for name in [one for one in waiting if one in self._unfinished]:
+                for name in [earlier for earlier in waiting if earlier in self._unfinished]:
                     self._jobs.start(f"finish channel {name}", self._finish_again(name))
         finally:
             await self._jobs.stop()

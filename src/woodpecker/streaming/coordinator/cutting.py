@@ -92,7 +92,9 @@ class Cuts:
             self._records.earlier = None
 
     async def _return_earlier_values(self, made: CutRecord) -> None:
-        seen = await wait_for_cut(self._records, self._runtime, lambda one: one != made, READING_MS)
+        seen = await wait_for_cut(
+            self._records, self._runtime, lambda record: record != made, READING_MS
+        )
         if seen.record != replace(made, state=CutState.READ):
             return
         done = replace(made, state=CutState.DONE)

@@ -89,14 +89,18 @@ class Defaults:
 
     def _followers(self) -> list[VchannelRecord]:
         return [
-            one
-            for one in self._catalog.channels.values()
-            if one.state is Life.ACTIVE and inherited_ms(one.attributes) is not None
+            channel
+            for channel in self._catalog.channels.values()
+            if channel.state is Life.ACTIVE and inherited_ms(channel.attributes) is not None
         ]
 
     def _outdated(self) -> list[str]:
         followers = self._followers()
-        return [one.name for one in followers if self.is_outdated(one) or one.is_policy_unsettled]
+        return [
+            follower.name
+            for follower in followers
+            if self.is_outdated(follower) or follower.is_policy_unsettled
+        ]
 
     def _described(self) -> DefaultRetention:
         return DefaultRetention(

@@ -72,7 +72,7 @@ class Examiner:
 
     def _examine(self) -> None:
         now_ms, before = self._runtime.monotonic_ms(), self._findings.sick
-        nodes = [one for one in self._membership.fleet.nodes.values() if one.record.is_up]
+        nodes = [node for node in self._membership.fleet.nodes.values() if node.record.is_up]
         members, links = self._vitals(nodes, now_ms), self._links(nodes, now_ms)
         found = self._findings = sickness.judged(self._findings, members, links, now_ms)
         sick = found.sick
@@ -105,10 +105,14 @@ class Examiner:
         return {
             name: Vitals(
                 incarnation=workers[0].record.incarnation,
-                reports=[one.health for one in workers if one.health and one.is_heard(now_ms)],
+                reports=[
+                    worker.health for worker in workers if worker.health and worker.is_heard(now_ms)
+                ],
                 is_alive=any(map(self._is_alive, workers)),
-                is_eligible=any(one.record.node in eligible for one in workers),
-                is_coordinator=any(one.record.address == self._context.address for one in workers),
+                is_eligible=any(worker.record.node in eligible for worker in workers),
+                is_coordinator=any(
+                    worker.record.address == self._context.address for worker in workers
+                ),
                 is_old=any(map(_is_old, workers)),
             )
             for name, workers in members.items()
@@ -120,7 +124,7 @@ class Examiner:
 
     def _links(self, nodes: Sequence[Node], now_ms: float) -> Mapping[BrokenLink, str]:
         """Return the links that seem broken now, each with an address that does not respond."""
-        heard = {one.record.address: one for one in nodes if one.is_heard(now_ms)}
+        heard = {node.record.address: node for node in nodes if node.is_heard(now_ms)}
         pairs = [
             (source, heard[address])
             for source in heard.values()
@@ -132,7 +136,7 @@ class Examiner:
         if (here := heard.get(self._context.address)) and 2 * len(heard) >= sum(
             map(self._is_alive, nodes)
         ):
-            pairs += [(here, one) for one in nodes if one.runs_unheard and self._is_alive(one)]
+            pairs += [(here, node) for node in nodes if node.runs_unheard and self._is_alive(node)]
         links = {
             BrokenLink(source=_member(source), target=_member(target)): target.record.address
             for source, target in pairs

@@ -88,14 +88,14 @@ class Forgetter:
 
     def _absence(self, watch: _Watch) -> forgetting.Absence:
         now_ms, record = self._runtime.monotonic_ms(), watch.node.record
-        owners = [one.owner for one in self._pchannels().values()]
+        owners = [pchannel.owner for pchannel in self._pchannels().values()]
         is_sick = bool(self._membership.fleet.sickness(record.node)) and not watch.node.deserted
         return forgetting.Absence(
             record=record,
             gone_ms=now_ms - watch.gone_since_ms,
             silent_ms=now_ms - watch.silent_since_ms,
             has_journal=watch.has_journal,
-            leads=not owners or any(one and one.node == record.node for one in owners),
+            leads=not owners or any(owner and owner.node == record.node for owner in owners),
             is_sick=is_sick,
             may_return=not self._is_gone(member_of(record.node)),
         )

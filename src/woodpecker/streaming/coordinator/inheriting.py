@@ -70,7 +70,7 @@ class Inheriting:
         return not in_first.keys() <= in_last.keys()
 
     async def _in_order(self, topic: VchannelRecord, count: int) -> list[VchannelRecord]:
-        by_name = {one.name: one for one in (topic, *await self._partitions.of(topic))}
+        by_name = {record.name: record for record in (topic, *await self._partitions.of(topic))}
         try:
             return [by_name[partition_name(topic.name, number)] for number in range(count)]
         except KeyError:
@@ -123,7 +123,7 @@ class Inheriting:
     async def _subscriptions_of(self, partition: VchannelRecord) -> Subscriptions:
         pchannel, vcid = partition.pchannel, partition.vcid
         cursors = await self._ask(partition, requests.ListCursors(pchannel=pchannel, vcid=vcid))
-        found: Subscriptions = {one.cursor: one.where for one in cursors.cursors}
+        found: Subscriptions = {cursor.cursor: cursor.where for cursor in cursors.cursors}
         try:
             queues = await self._ask(partition, requests.ListQueues(pchannel=pchannel, vcid=vcid))
         except Refused as error:
@@ -147,7 +147,7 @@ class Inheriting:
             for name, definition in wanted.items()
             if name not in own
         )
-        await in_waves(lambda one: self._create(*one), missing, CHANGED_AT_ONCE)
+        await in_waves(lambda missed: self._create(*missed), missing, CHANGED_AT_ONCE)
 
     async def _create(
         self, partition: VchannelRecord, name: str, definition: Where | QueueSettings

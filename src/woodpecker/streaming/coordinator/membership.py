@@ -208,7 +208,7 @@ class Membership:
 
     def is_writing(self) -> bool:
         """Return whether any node's newest status reports writes."""
-        return any(one.bytes_s for found in self._statuses.values() for one in found.values())
+        return any(status.bytes_s for found in self._statuses.values() for status in found.values())
 
     def holders(self) -> dict[str, tuple[Owner, ...]]:
         """By pchannel: which nodes that are heard say that they hold it, and at which terms."""
@@ -236,7 +236,9 @@ class Membership:
     def has_heard_all(self) -> bool:
         """Return whether every node that may be running has reported recently."""
         now_ms, nodes = self._runtime.monotonic_ms(), self.fleet.nodes.values()
-        return all(one.is_heard(now_ms) for one in nodes if one.record.is_up and not one.deserted)
+        return all(
+            node.is_heard(now_ms) for node in nodes if node.record.is_up and not node.deserted
+        )
 
     def pacing(self, name: str) -> Pacing | None:
         """Return the options by which a node spaces its blocks, if it has reported them."""
@@ -311,9 +313,9 @@ class Membership:
         if node is None or node.deserted or node.missed_for_ms(now_ms) < SILENT_MS:
             return False
         there = [
-            each.record.address
-            for each in self.fleet.nodes.values()
-            if each.record.is_up and not (each.deserted or each.buried)
+            other.record.address
+            for other in self.fleet.nodes.values()
+            if other.record.is_up and not (other.deserted or other.buried)
         ]
         words = await self._probe.others_reach(record.address, there)
         return is_lost(node.missed_for_ms(now_ms), words)
@@ -400,7 +402,7 @@ class Membership:
         self._memory[frame.node] = frame.memory
         self._held_producers[frame.node] = frame.held_producers
         self._overloads[frame.node] = frame.overload
-        self._traffic[frame.node] = {one.pchannel: one for one in frame.traffic}
+        self._traffic[frame.node] = {traffic.pchannel: traffic for traffic in frame.traffic}
         if frame.has_many_new_clients:
             self.crowded_ms = self._runtime.monotonic_ms()
         changed = {status.pchannel: status for status in frame.pchannels}

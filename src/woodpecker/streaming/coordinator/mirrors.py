@@ -53,7 +53,7 @@ async def promote_partitions(
         for pchannel, numbers in _by_log(owners, partitions).items()
     ]
     # The first write makes a promotion final, so no log begins with it before all have agreed.
-    await _send(owners, [replace(one, dry_run=True) for one in requests])
+    await _send(owners, [replace(request, dry_run=True) for request in requests])
     await _send(owners, requests)
 
 
@@ -84,7 +84,7 @@ async def revert_partitions(
         for pchannel, numbers in _by_log(owners, partitions).items()
     ]
     try:
-        await _send(owners, [replace(one, dry_run=True) for one in requests])
+        await _send(owners, [replace(request, dry_run=True) for request in requests])
         await _send(owners, [] if dry_run else requests)
     except Refused as error:
         # A producer came first in one log, and must be able to continue in the others.
@@ -102,7 +102,7 @@ async def align_added(
     """
     has_changed = former_source_of(topic.attributes) is not None
     if source_of(topic.attributes) is None:
-        mirrored = [one for one in added if has_changed or begins_mirrored(one.attributes)]
+        mirrored = [record for record in added if has_changed or begins_mirrored(record.attributes)]
         await promote_partitions(owners, mirrored, None)
     elif has_changed:
         await revert_partitions(owners, added, is_promoted=False, dry_run=False)

@@ -123,7 +123,7 @@ class Operations:
     async def drain(self, request: Drain) -> NodeInfo:
         """Ask for the node's pchannels to be moved; how far that is. Raises: Refused(NOT_FOUND)."""
         await self._change(request.node, lambda record: replace(record, draining=request.draining))
-        return next(one for one in await self._nodes() if one.node == request.node)
+        return next(node for node in await self._nodes() if node.node == request.node)
 
     async def set_policy(self, request: SetPolicy) -> Done:
         """What a person wants of balancing. Raises: Unavailable, OutcomeUnknown: ask again."""
@@ -145,8 +145,8 @@ class Operations:
     async def _nodes(self) -> list[NodeInfo]:
         """Describe all nodes. The journals' records are read only while a node is leaving."""
         nodes = [
-            replace(one, streaming_is_drained=one.safe_to_terminate)
-            for one in self._node_infos().values()
+            replace(node, streaming_is_drained=node.safe_to_terminate)
+            for node in self._node_infos().values()
         ]
         if not draining.is_leaving(nodes):
             return nodes

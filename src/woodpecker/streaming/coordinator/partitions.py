@@ -126,7 +126,7 @@ class Partitions:
     async def _make_all(
         self, topic: VchannelRecord, begin: int, end: int, prepare: Prepare | None
     ) -> list[VchannelRecord]:
-        async def one(index: int) -> VchannelRecord:
+        async def make(index: int) -> VchannelRecord:
             name = partition_name(topic.name, index)
             request = CreateChannel(
                 name=name,
@@ -150,8 +150,8 @@ class Partitions:
                 await prepare(logs.values())
             # The first partition of a growth is created alone, because ``of`` looks only for it.
             alone = int(begin == topic.partitions)
-            first = await self._each(one, range(begin, begin + alone))
-            return first + await self._each(one, range(begin + alone, end))
+            first = await self._each(make, range(begin, begin + alone))
+            return first + await self._each(make, range(begin + alone, end))
 
     async def _each(
         self, work: Callable[[Item], Awaitable[Result]], items: Sequence[Item]

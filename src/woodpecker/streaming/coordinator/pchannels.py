@@ -134,7 +134,7 @@ class Pchannels:
         create = partial(self._create_child, holders)
         created = await together(create, [children[name] for name in missing])
         # A child that has had no leader must not get one before its split is stamped [C450].
-        terms = {name: one.record.term for name, one in found.items()}
+        terms = {name: child.record.term for name, child in found.items()}
         if created or any(terms.get(name) == split.term for name, split in children.items()):
             await self._stamps.stamp()
         for stored in (*found.values(), *created):

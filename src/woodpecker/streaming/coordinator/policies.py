@@ -79,13 +79,17 @@ async def send_policy(owners: Owners, partitions: Iterable[VchannelRecord], poli
     """Wait until the policy is durable in every partition. Raises: Refused."""
     payload = encode_policy(policy)
 
-    async def send(one: VchannelRecord) -> None:
+    async def send(record: VchannelRecord) -> None:
         def make(term: int) -> AppendControl:
             return AppendControl(
-                pchannel=one.pchannel, term=term, kind="vc-policy", vcid=one.vcid, payload=payload
+                pchannel=record.pchannel,
+                term=term,
+                kind="vc-policy",
+                vcid=record.vcid,
+                payload=payload,
             )
 
-        await owners.call(one.pchannel, make)
+        await owners.call(record.pchannel, make)
 
     await in_waves(send, partitions, CHANGED_AT_ONCE)
 

@@ -159,7 +159,9 @@ class Rebalancer:
         self._watch = spreading.with_members(self._watch, lives, now_ms)
         if len(lives) < 2 or self._obstacle() or not self._catalog.is_loaded:
             return
-        loads = self._by_node(lambda one: load_of(balancer.bytes_s(one), balancer.request_us(one)))
+        loads = self._by_node(
+            lambda record: load_of(balancer.bytes_s(record), balancer.request_us(record))
+        )
         partitions = self._by_node(balancer.partitions)
         self._watch = spreading.with_load(self._watch, partitions, loads, now_ms)
         is_lagging = any(map(balancer.is_lagging, self._assigner.records().values()))
@@ -261,7 +263,9 @@ class Rebalancer:
         self, logs: Mapping[str, LogLoad], nodes: Sequence[str]
     ) -> list[HotPartition]:
         hot = rebalancing.hot_slots(logs, nodes)
-        records = {one.vcid: one for one in self._catalog.channels.values()} if hot else {}
+        records = (
+            {channel.vcid: channel for channel in self._catalog.channels.values()} if hot else {}
+        )
         return [
             HotPartition(
                 channel=record.topic or record.name,

@@ -95,7 +95,9 @@ class Restores:
     async def add_partitions(self, topic: VchannelRecord) -> None:
         """Store the records of the partitions above 0. Raises: Refused: EXISTS, GONE."""
         term = self._placing.term_of(topic.pchannel)
-        await in_waves(lambda one: self._store(one, term), partitions_of(topic), CHANGED_AT_ONCE)
+        await in_waves(
+            lambda record: self._store(record, term), partitions_of(topic), CHANGED_AT_ONCE
+        )
 
     async def _store(self, new: VchannelRecord, term: int) -> Seen[VchannelRecord]:
         seen = await self._catalog.load(new.name)
@@ -109,7 +111,7 @@ class Restores:
             if before is not None and (before.state is not Life.DELETED or before.vcid >= new.vcid):
                 return before
             is_written, deletion = True, "" if before is None else before.deletion
-            epoch, first = (self._placing.epoch_at(before, one) for one in (term, 0))
+            epoch, first = (self._placing.epoch_at(before, candidate) for candidate in (term, 0))
             return replace(new, deletion=deletion, epoch=epoch, first_epoch=first)
 
         stored = await self._catalog.change(new.name, decide)

@@ -179,8 +179,8 @@ class CoordinatorTerm:
         if self.may_decide():
             return True
         now_ms = self._context.runtime.monotonic_ms()
-        nodes = [one for one in self.membership.fleet.nodes.values() if one.record.is_up]
-        heard = sum(one.is_heard(now_ms) for one in nodes)
+        nodes = [node for node in self.membership.fleet.nodes.values() if node.record.is_up]
+        heard = sum(node.is_heard(now_ms) for node in nodes)
         return self._context.records.store.can_announce and is_uncontested(heard, len(nodes))
 
     async def _sync_catalog(self, request: requests.SyncCatalog) -> requests.CatalogChanges:

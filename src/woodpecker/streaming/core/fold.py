@@ -463,7 +463,7 @@ class Fold:
 
     def _change_archives(self, record: ChangeArchives, tick: int) -> None:
         """Apply changes that the rules of ``core/archive/rules.py`` have admitted."""
-        new = {one.token: one for one in record.objects}
+        new = {obj.token: obj for obj in record.objects}
         for extension in record.extensions:
             self.archive_objects.add_slices(extension.slices, new, tick)
             self._extend_archive(extension, tick)
@@ -562,5 +562,5 @@ class Fold:
     __hash__ = None  # type: ignore[assignment]
 
 
-_TABLES = tuple(one.name for one in fields(Fold) if isinstance(getattr(Fold(), one.name), Table))
-_VALUES = tuple(one.name for one in fields(Fold) if one.name not in _TABLES)
+_TABLES = tuple(spec.name for spec in fields(Fold) if isinstance(getattr(Fold(), spec.name), Table))
+_VALUES = tuple(spec.name for spec in fields(Fold) if spec.name not in _TABLES)

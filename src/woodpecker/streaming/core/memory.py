@@ -143,7 +143,7 @@ class Stall(NamedTuple):
 def to_reclaim(stalls: Mapping[Holder, Stall], lacking_bytes: int) -> list[Holder]:
     """Choose just enough holders: those that stay connected, and then the longest stalled."""
     chosen = []
-    for holder in sorted(stalls, key=lambda one: (stalls[one].disconnects, -stalls[one].still_ms)):
+    for holder in sorted(stalls, key=lambda key: (stalls[key].disconnects, -stalls[key].still_ms)):
         if lacking_bytes <= 0:
             break
         chosen.append(holder)
@@ -189,7 +189,7 @@ class Line(Generic[Waiter]):
     def leave(self, ticket: int) -> None:
         """Remove a waiter that was not served."""
         self._missed_bytes = next((size for own, size, _ in self.waiting if own == ticket), 0)
-        self.waiting = [one for one in self.waiting if one[0] != ticket]
+        self.waiting = [other for other in self.waiting if other[0] != ticket]
 
     def remove(self, ticket: int) -> None:
         """Remove a waiter that another part has served."""

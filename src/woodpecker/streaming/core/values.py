@@ -142,14 +142,14 @@ class Position(_WithOrigin):
 
 def _state_of(position: Position) -> list[Any]:
     # Older versions load the fields, of which a subclass may have more, and ignore what follows.
-    values = [getattr(position, one.name) for one in fields(position)]
+    values = [getattr(position, spec.name) for spec in fields(position)]
     return values if position.origin is None else [*values, astuple(position.origin)]
 
 
 def _set_state(position: Position, state: list[Any]) -> None:
     own = fields(position)
-    for one, value in zip(own, state, strict=False):
-        object.__setattr__(position, one.name, value)
+    for spec, value in zip(own, state, strict=False):
+        object.__setattr__(position, spec.name, value)
     for origin in state[len(own) :][:1]:
         object.__setattr__(position, "_origin", PartitionId(*origin))
 
@@ -184,10 +184,10 @@ def positions(
     The constructor of a frozen class sets each field with a call, which is slow for a whole batch.
     """
     made: list[Any] = list(starmap(_Unfrozen, repeat((), count)))
-    for one in made:
-        one.seq, one.index, one.tick = seq, 0, tick
-        one.low, one.term, one._origin = low, term, origin  # noqa: SLF001  a class of this module
-        one.__class__ = Position
+    for position in made:
+        position.seq, position.index, position.tick = seq, 0, tick
+        position.low, position.term, position._origin = low, term, origin  # noqa: SLF001  a class of this module
+        position.__class__ = Position
         seq += 1
         tick += 1
     return made

@@ -54,15 +54,15 @@ async def stored_channels(records: StreamRecords, wanted: Iterable[str] = ()) ->
     if head is None or not head.is_checked or (pages := await _read_pages(records, head)) is None:
         return None
     changed = set(head.pending)
-    found = {name: one for page in pages for name, one in page.items() if name not in changed}
+    found = {name: record for page in pages for name, record in page.items() if name not in changed}
     others = sorted(changed.union(wanted, _unreadable(records)).difference(found))
     seen = await in_waves(records.load, map(VCHANNELS.key, others), RECORDS_AT_ONCE)
-    return found | {one.record.name: one.record for one in seen if one.record is not None}
+    return found | {known.record.name: known.record for known in seen if known.record is not None}
 
 
 async def listed_channels(records: StreamRecords, prefix: str = "") -> Records:
     """List the channels that are not deleted, which costs a bucket one read for each record."""
-    return existing(one.record for one in (await records.all(VCHANNELS, prefix)).values())
+    return existing(channel.record for channel in (await records.all(VCHANNELS, prefix)).values())
 
 
 async def fence(records: StreamRecords, name: str) -> VchannelRecord | None:
@@ -84,7 +84,11 @@ async def fence(records: StreamRecords, name: str) -> VchannelRecord | None:
 
 def existing(found: Iterable[VchannelRecord | None]) -> Records:
     """Return the records that are not tombstones, by name."""
-    return {one.name: one for one in found if one is not None and one.state is not Life.DELETED}
+    return {
+        record.name: record
+        for record in found
+        if record is not None and record.state is not Life.DELETED
+    }
 
 
 class CatalogSnapshot:
@@ -143,7 +147,9 @@ class CatalogSnapshot:
         self._head, self._unsaved = head, set(head.pending)
         self._pages = [set(page) for page in pages]
         self._page_of = {name: number for number, page in enumerate(pages) for name in page}
-        saved = (one for page in pages for one in page.values() if one.name not in self._unsaved)
+        saved = (
+            record for page in pages for record in page.values() if record.name not in self._unsaved
+        )
         return existing((*saved, *fenced))
 
     async def begin_write(self, name: str, version: str | None) -> None:
@@ -252,8 +258,8 @@ class CatalogSnapshot:
         found = existing(map(self._channels.get, sorted(self._pages[number])))
         if not found:
             return ""
-        large = tuple(name for name, one in found.items() if size_of(one) > INLINE_BYTES)
-        small = tuple(one for name, one in found.items() if name not in large)
+        large = tuple(name for name, record in found.items() if size_of(record) > INLINE_BYTES)
+        small = tuple(record for name, record in found.items() if name not in large)
         page = CatalogPage(token=self._runtime.token()[:12], channels=small, large=large)
         key = catalog_page(number, slot)
         await self._records.change(key, lambda _: page, seen=await _version_of(self._records, key))

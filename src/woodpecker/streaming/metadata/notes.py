@@ -95,7 +95,7 @@ class ServiceNotes:
         async def attempt() -> tuple[list[str], AccessNote | None]:
             await self.stamps.find_problem()
             found = await self._read_access(notes.access_in(self.stamps.keys))
-            whole = [one for one in found.values() if one is not None]
+            whole = [note for note in found.values() if note is not None]
             return list(found), notes.strictest(whole) if 0 < len(whole) == len(found) else None
 
         return await with_retries(self._runtime, attempt, NotFound, tries=TRIES)
@@ -112,7 +112,7 @@ class ServiceNotes:
     async def protected(self) -> set[int]:
         """Return the vcids of the topics that are noted as protected."""
         pages = self.stamps.objects.list(notes.PROTECTED)
-        return notes.protected_in([one.key async for page in pages for one in page])
+        return notes.protected_in([info.key async for page in pages for info in page])
 
     # --- writing ---
 
@@ -212,7 +212,7 @@ class ServiceNotes:
             return False
         wanted = notes.access_of((await self._records.load(codec.ACCESS)).record or Rules())
         found = await self._read_access(keys)
-        outdated = [key for key, one in found.items() if one != wanted]
+        outdated = [key for key, note in found.items() if note != wanted]
         if (keys and not outdated) or await find_level(self._records) < ACCESS_NOTES:
             return False
         await self.stamps.require_current()

@@ -105,7 +105,7 @@ async def retire_older_members(
     while await find_level(records) < OLDEST_SERVED:
         if not (older := await _find_older(records)):
             return True
-        ttl_ms = max(usual_ms, settings.session_ttl_ms, *(each.record.ttl_ms for each in older))
+        ttl_ms = max(usual_ms, settings.session_ttl_ms, *(member.record.ttl_ms for member in older))
         if not sightings:
             _log.info("waiting up to %.0f s to see if older members still run", ttl_ms / 1000)
         are_silent = True

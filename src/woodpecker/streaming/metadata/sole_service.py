@@ -97,7 +97,7 @@ class SoleService:
         is_running = None if lock is None else lock.is_held()
         if is_running is None:
             patience_ms = max(self._patience_ms, record.ttl_ms / 2)
-            is_running = await self._has_heartbeat(key, seen, lambda one: one.is_up, patience_ms)
+            is_running = await self._has_heartbeat(key, seen, lambda node: node.is_up, patience_ms)
         if is_running:
             raise self._in_use(record.address)
         return record
@@ -114,7 +114,7 @@ class SoleService:
                 return
             patience_ms = max(self._patience_ms, DEFAULTS.session_ttl_ms, record.ttl_ms / 2)
             if await self._has_heartbeat(
-                COORDINATOR, seen, lambda one: bool(one.holder), patience_ms
+                COORDINATOR, seen, lambda coordinator: bool(coordinator.holder), patience_ms
             ):
                 raise self._in_use(record.address)
         elif (await self._records.load(NODES.key(NAME))).record != stopped:

@@ -95,7 +95,7 @@ class Stamps:
             record = self._record
 
         async def list_stamps() -> None:
-            keys = [one.key async for page in self.objects.list(PREFIX) for one in page]
+            keys = [info.key async for page in self.objects.list(PREFIX) for info in page]
             listed.extend(stamps_in(keys))
             self.keys = frozenset(keys)
 
@@ -205,7 +205,7 @@ class Stamps:
         self._remember(record)
         with suppress(AlreadyExists):
             await self.objects.create(record.stamp.key, b"")
-        older = [one.key for one in self._listed if one.number < record.number]
+        older = [stamp.key for stamp in self._listed if stamp.number < record.number]
         if len(older) >= DELETED_TOGETHER:
             self._listed = []
             with suppress(WoodpeckerError):

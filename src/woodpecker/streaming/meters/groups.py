@@ -65,11 +65,13 @@ class GroupMeter:
         answered = await in_waves(
             lambda name: self._ask(name, revisions.get(name)), pchannels, LOGS_AT_ONCE
         )
-        self.missing_logs = sum(not one for one in answered)
+        self.missing_logs = sum(not has_answered for has_answered in answered)
         self._pages = {name: self._pages.get(name, ()) for name in pchannels}
-        self._asked = {name: one for name, one in self._asked.items() if name in self._pages}
+        self._asked = {name: asked for name, asked in self._asked.items() if name in self._pages}
         partitions, kept = await self._partitions()
-        await self.lags.publish({one: await self._lags_in(one, partitions, kept) for one in homes})
+        await self.lags.publish(
+            {leader: await self._lags_in(leader, partitions, kept) for leader in homes}
+        )
 
     async def _revisions(self) -> Mapping[str, _Revision]:
         """Return the revision of each log, as far as the coordinator and its leader tell it."""
@@ -78,9 +80,11 @@ class GroupMeter:
         except WoodpeckerError:
             return {}
         return {
-            one.pchannel: (status.term, status.revision)
-            for one in state.pchannels
-            if (status := one.status) is not None and status.revision and status.state == "serving"
+            pchannel.pchannel: (status.term, status.revision)
+            for pchannel in state.pchannels
+            if (status := pchannel.status) is not None
+            and status.revision
+            and status.state == "serving"
         }
 
     async def _ask(self, pchannel: str, revision: _Revision | None) -> bool:

@@ -26,7 +26,7 @@ class MirrorMeter:
 
     async def measure(self, leaders: Sequence[PchannelLeader]) -> None:
         """Take new readings."""
-        mirroring = [one for one in leaders if one.sequencer.fold.mirrors]
+        mirroring = [leader for leader in leaders if leader.sequencer.fold.mirrors]
         if mirroring:
             # No log is told when a copier stores a reason in a topic's record.
             await mirroring[0].context.catalog.sync()

@@ -60,7 +60,9 @@ class Meters:
         while True:
             serving = (owner.serving for owner in self._node.owners.values())
             try:
-                await work([one for one in serving if one is not None and one.refusal is None])
+                await work(
+                    [leader for leader in serving if leader is not None and leader.refusal is None]
+                )
             except Exception:  # noqa: BLE001  a bug in one round must not freeze the metrics
                 _log.exception("failed to %s for the metrics", what)
             await self._node.runtime.sleep_ms(self._interval_ms)

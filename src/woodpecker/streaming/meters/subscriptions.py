@@ -54,7 +54,11 @@ class SubscriptionMeter:
 
     async def locate(self, leaders: Sequence[PchannelLeader]) -> None:
         """Find the offsets of the ordinary subscriptions that have moved."""
-        keys = {(one, *key): None for one in leaders for key in one.subscriptions.all_positions()}
+        keys = {
+            (leader, *key): None
+            for leader in leaders
+            for key in leader.subscriptions.all_positions()
+        }
         self._located = {key: found for key, found in self._located.items() if key in keys}
         now_ms = self._runtime.monotonic_ms()
         self._retry_ms = {key: at_ms for key, at_ms in self._retry_ms.items() if at_ms > now_ms}
@@ -112,7 +116,8 @@ class SubscriptionMeter:
 async def _held_in(leader: PchannelLeader) -> dict[Labels, int]:
     try:
         return {
-            (one.subscription, one.channel): one.size_bytes for one in await find_holders(leader)
+            (holder.subscription, holder.channel): holder.size_bytes
+            for holder in await find_holders(leader)
         }
     except Refused:
         return {}

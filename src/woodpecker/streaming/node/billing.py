@@ -97,7 +97,9 @@ class Billing:
         """Note the coordinator's news, which takes effect with the next measurement."""
         self.others = others
         if spacing is not None and self._has_budget:
-            self._intervals = {one.pchannel: one.interval_ms for one in spacing.intervals}
+            self._intervals = {
+                interval.pchannel: interval.interval_ms for interval in spacing.intervals
+            }
 
     def apply(self) -> None:
         """Set the spacing of every log. One that is opening or closing gets none."""
@@ -169,6 +171,10 @@ class Billing:
             pchannels=list(self._costs),
             cycle_ms=cycle_ms,
             interval_ms=max(spaced, default=0),
-            saved=sum(cost_of(cycle_ms) - cost_of(one) for one in spaced if 0 < cycle_ms < one),
+            saved=sum(
+                cost_of(cycle_ms) - cost_of(interval_ms)
+                for interval_ms in spaced
+                if 0 < cycle_ms < interval_ms
+            ),
             put_ms=usual_put_ms([ms for sample in self._samples for ms in sample.puts_ms]),
         )

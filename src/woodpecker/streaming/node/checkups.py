@@ -119,7 +119,14 @@ class Checkups:
     @property
     def _sickness(self) -> str:
         member = member_of(self._context.node)
-        return next((one.reason for one in self._orders.diagnoses if one.member == member), "")
+        return next(
+            (
+                diagnosis.reason
+                for diagnosis in self._orders.diagnoses
+                if diagnosis.member == member
+            ),
+            "",
+        )
 
     @property
     def _is_flooded(self) -> bool:
@@ -170,14 +177,14 @@ class Checkups:
 
     def _check_store(self) -> None:
         now_ms, owners = self._runtime.monotonic_ms(), self._owners.values()
-        waiting = [one for one in owners if one.waited_ms >= FLOOD_LAG_MS]
-        if sum(one.status.bytes_s for one in waiting) >= FLOOD_BYTES_S:
+        waiting = [owner for owner in owners if owner.waited_ms >= FLOOD_LAG_MS]
+        if sum(owner.status.bytes_s for owner in waiting) >= FLOOD_BYTES_S:
             self._flooded_ms = now_ms
         is_asked = (self._orders.probe_store or self._sickness) and not self._is_unwatched
         if not (is_asked or self._is_etcd_failing or self._store.report.store_fault):
             self._store.forget()
             limit_ms = STALLED_MS + self._context.settings.linger_ms
-            is_stalled = self._has_fault() or any(one.waited_ms >= limit_ms for one in waiting)
+            is_stalled = self._has_fault() or any(owner.waited_ms >= limit_ms for owner in waiting)
             if not is_stalled or self._is_flooded or now_ms - self._probed_ms < RECHECK_MS:
                 return
         self._probed_ms = now_ms

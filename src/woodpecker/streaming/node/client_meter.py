@@ -45,7 +45,7 @@ class ClientMeter:
     def _count(self, seconds: float) -> None:
         before, self._work_us = self._work_us, self._work_so_far()
         rates = ((new - old) / seconds for old, new in zip(before, self._work_us, strict=True))
-        empty_us, connection_us = (one if one >= LEAST_US else 0.0 for one in rates)
+        empty_us, connection_us = (rate if rate >= LEAST_US else 0.0 for rate in rates)
         logs = {
             name: _clients_of(leader, counts_consumers=bool(empty_us))
             for name, owner in self._owners.items()
@@ -55,7 +55,7 @@ class ClientMeter:
 
     def _work_so_far(self) -> tuple[int, int]:
         queues = self._context.scheduler.queues
-        return queues[Kind.EMPTY_ANSWER].work_us, sum(queues[one].work_us for one in CONNECTING)
+        return queues[Kind.EMPTY_ANSWER].work_us, sum(queues[kind].work_us for kind in CONNECTING)
 
 
 def _clients_of(leader: PchannelLeader, *, counts_consumers: bool) -> LogClients:

@@ -47,12 +47,12 @@ class NodeDisks:
         space = await self.disks.measure(storage)
         room = disk_space.ample_room(settings.archive_object_bytes)
         if space is not None:
-            users = [one for one, used in self.users.items() if used == storage]
-            self._stored_bytes[storage] = settings.workers * sum(one.stored_bytes for one in users)
+            users = [use for use, used in self.users.items() if used == storage]
+            self._stored_bytes[storage] = settings.workers * sum(use.stored_bytes for use in users)
             room = disk_space.room_on(
                 space,
-                reserve_bytes=settings.workers * sum(one.reserve_bytes for one in users),
-                writers=settings.workers * sum(one.is_written for one in users),
+                reserve_bytes=settings.workers * sum(use.reserve_bytes for use in users),
+                writers=settings.workers * sum(use.is_written for use in users),
                 object_bytes=settings.archive_object_bytes,
             )
         self._latest[storage], self._due_ms[storage] = (space, room), now_ms + room.look_ms
@@ -159,7 +159,7 @@ class DiskUse:
         self.reserve_bytes = disk_space.reserve_of(
             layout, self._copy_bytes, seals_by_copying=self._log.kind is not Kind.OBJECT
         )
-        log_bytes = sum(one.size_bytes for one in layout.closed) + layout.open_bytes
+        log_bytes = sum(extent.size_bytes for extent in layout.closed) + layout.open_bytes
         self.stored_bytes = log_bytes + self._figures.stored_bytes + self._figures.unused_bytes
         self._node.users[self] = storage
         self.space, self.room = await self._node.look(storage, at_once=at_once)
@@ -204,7 +204,7 @@ class DiskUse:
     def spent_bytes(self, unneeded: int) -> int:
         """Estimate how much of the log lies below a seq."""
         layout = self.layout
-        extents = [(one.base_seq, one.end_seq, one.size_bytes) for one in layout.closed]
+        extents = [(extent.base_seq, extent.end_seq, extent.size_bytes) for extent in layout.closed]
         extents.append((layout.open_from, layout.tail, layout.open_bytes))
         return sum(
             size_bytes * (min(unneeded, end) - begin) // (end - begin)
@@ -217,7 +217,9 @@ class DiskUse:
         fold = self._fold
         if not is_archived(fold) or self.layout.closed or fold.deleted or fold.ceded:
             return False
-        return all(fold.passed(vcid) <= one.seq + 1 for vcid, one in fold.vchannels.items())
+        return all(
+            fold.passed(vcid) <= vchannel.seq + 1 for vcid, vchannel in fold.vchannels.items()
+        )
 
     def count(self, unneeded: int) -> None:
         """Update ``status``, given the seq below which nobody needs the log. It reads all policies."""
@@ -227,7 +229,7 @@ class DiskUse:
         fold, figures, layout = self._fold, self._figures, self.layout
         spent_bytes = 0 if self._keeps_all_messages() else self.spent_bytes(unneeded)
         needed_bytes = (
-            sum(one.size_bytes for one in layout.closed) + layout.open_bytes - spent_bytes
+            sum(extent.size_bytes for extent in layout.closed) + layout.open_bytes - spent_bytes
         )
         status = DiskStatus(
             directory=self.directory,

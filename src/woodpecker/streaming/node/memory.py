@@ -72,7 +72,7 @@ class MemoryBudget:
         self.large_frames = Line[Reservation](max(1, self.requests.limit_bytes // 2))
         self.frame_bytes = 0  # the part of ``requests`` that native frames hold
         self.portion_bytes = max(self.small_bytes, self.responses.spare_bytes)
-        self.meters: dict[Purpose, list[Callable[[], int]]] = {one: [] for one in Purpose}
+        self.meters: dict[Purpose, list[Callable[[], int]]] = {purpose: [] for purpose in Purpose}
         self.buffers: BufferPool | None = None
         self.meters[Purpose.CACHES].append(self._spare_bytes)
         self.fit_caches: Callable[[], None] = lambda: None
@@ -132,13 +132,13 @@ class MemoryBudget:
         del waiting[Purpose.LIGHT_RESPONSES]
         parts = [
             MemoryPart(
-                purpose=one.value,
-                held_bytes=self._held_bytes(one),
-                waiting=len(waiting.get(one, ())),
+                purpose=purpose.value,
+                held_bytes=self._held_bytes(purpose),
+                waiting=len(waiting.get(purpose, ())),
             )
-            for one in Purpose
+            for purpose in Purpose
         ]
-        first = sorted(one for some in waiting.values() for one in some[:NAMED_WAITERS])
+        first = sorted(waiter for some in waiting.values() for waiter in some[:NAMED_WAITERS])
         waiters = [waiter.name()[:NAME_CHARS] for _, _, waiter in first[:NAMED_WAITERS]]
         return MemoryReport(budget_bytes=self.limit_bytes, parts=parts, waiters=waiters)
 
@@ -182,9 +182,9 @@ class MemoryBudget:
         total_bytes, is_moving = 0, True
         while is_moving:
             is_moving = False
-            for one in lines:
-                while (waiter := one.grant()) is not None:
-                    total_bytes += waiter.granted(one)
+            for queue in lines:
+                while (waiter := queue.grant()) is not None:
+                    total_bytes += waiter.granted(queue)
                     is_moving = True
         if line.waiting or lines[0].waiting:
             self.stalls.check_later()

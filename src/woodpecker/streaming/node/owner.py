@@ -456,7 +456,7 @@ class PchannelOwner:
         except WoodpeckerError as error:
             raise CannotOpen(str(error)) from error
         # The leader indexes the fold, so the rows that children have taken must go first [C205].
-        cessions = [one.cession for one in splits_of(layout, self.name)[len(fold.ceded) :]]
+        cessions = [split.cession for split in splits_of(layout, self.name)[len(fold.ceded) :]]
         for cession in cessions:
             await in_steps(self._context.runtime, fold.ceding(cession))
         # Check again, because folding takes time.

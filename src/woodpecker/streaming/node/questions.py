@@ -58,7 +58,7 @@ class DurableState:
         """Return by vcid the offsets at which older channels stood when the counting began."""
         if self.counted_from < 0:
             return {}
-        return {vcid: one.next for vcid, one in self._fold.first_counted(tick=0).items()}
+        return {vcid: offsets.next for vcid, offsets in self._fold.first_counted(tick=0).items()}
 
 
 class SequencedState:

@@ -194,10 +194,10 @@ class Quotas:
             writer: None for a batch that has already waited for ``wait_ms``.
         """
         now_ms = self._runtime.monotonic_ms()
-        for one in accounts:
-            refusal = self._kept_problem(one.names, one.quota, now_ms)
+        for account in accounts:
+            refusal = self._kept_problem(account.names, account.quota, now_ms)
             if refusal is None and writer is not None:
-                refusal = self._share_problem(one, writer, size_bytes, now_ms)
+                refusal = self._share_problem(account, writer, size_bytes, now_ms)
             if refusal is not None:
                 return refusal
         return None
@@ -205,29 +205,31 @@ class Quotas:
     def is_exceeded(self, accounts: Accounts) -> bool:
         """Return whether ``wait_ms`` may delay some client, and renew the accounts' spare bytes."""
         now_ms, is_exceeded = self._runtime.monotonic_ms(), False
-        for one in accounts:
-            names, quota = one.names, one.quota
-            if self._rate_problem(one, now_ms) or self._settling_ms(one, now_ms):
+        for account in accounts:
+            names, quota = account.names, account.quota
+            if self._rate_problem(account, now_ms) or self._settling_ms(account, now_ms):
                 is_exceeded = True
             bucket, others = self._buckets.get(names, NO_DEBT), self._others.get(names, NOTHING)
-            one.spare_bytes = spare_bytes(quota, bucket, others, self._kept_here(names), now_ms)
+            account.spare_bytes = spare_bytes(quota, bucket, others, self._kept_here(names), now_ms)
         return is_exceeded
 
     def wait_ms(self, writer: Writer, sizes: Mapping[Account, int]) -> int:
         """Return how long to delay a client that cannot be told to retry later. Then ask again."""
         now_ms, wait_ms = self._runtime.monotonic_ms(), 0
-        for one, size_bytes in sizes.items():
-            if refusal := self._rate_problem(one, now_ms):
-                wait_ms = max(wait_ms, self._own_wait_ms(one, refusal, writer, size_bytes, now_ms))
-            wait_ms = max(wait_ms, self._settling_ms(one, now_ms))
+        for account, size_bytes in sizes.items():
+            if refusal := self._rate_problem(account, now_ms):
+                wait_ms = max(
+                    wait_ms, self._own_wait_ms(account, refusal, writer, size_bytes, now_ms)
+                )
+            wait_ms = max(wait_ms, self._settling_ms(account, now_ms))
         return wait_ms
 
     def charge_client(self, writer: Writer, sizes: Mapping[Account, int]) -> int:
         """Note whose batches ``charge`` has counted, and return how long that client should pause."""
         now_ms, pause_ms = self._runtime.monotonic_ms(), 0
-        for one, size_bytes in sizes.items():
-            if debt_ms := self._charge_share(one, writer, size_bytes, now_ms):
-                own_ms = self._shares[one.names].pause_ms(writer, size_bytes)
+        for account, size_bytes in sizes.items():
+            if debt_ms := self._charge_share(account, writer, size_bytes, now_ms):
+                own_ms = self._shares[account.names].pause_ms(writer, size_bytes)
                 pause_ms = max(pause_ms, min(debt_ms, own_ms))
         return pause_ms
 
@@ -238,8 +240,8 @@ class Quotas:
 
     def _doubt_spares(self) -> None:
         """Make the next batch look at its quotas, because what counts against them has changed."""
-        for one in self._accounts.values():
-            one.spare_bytes = 0
+        for account in self._accounts.values():
+            account.spare_bytes = 0
 
     def _rate_problem(self, account: Account, now_ms: float) -> Refusal | None:
         names, quota = account.names, account.quota
@@ -316,32 +318,32 @@ class Quotas:
         if accounts := self.accounts_of(fold, vcid):
             self.charge(pchannel, accounts, size_bytes)
             now_ms = self._runtime.monotonic_ms()
-            for one in accounts:
-                one.spare_bytes -= size_bytes
-                self._charge_share(one, writer, size_bytes, now_ms)
+            for account in accounts:
+                account.spare_bytes -= size_bytes
+                self._charge_share(account, writer, size_bytes, now_ms)
 
     def charge(self, pchannel: str, accounts: Accounts, size_bytes: int) -> None:
         """Charge accepted batches whose size was already taken from the accounts' spare bytes."""
         now_ms = self._runtime.monotonic_ms()
-        for one in accounts:
-            if one.quota.bytes_kept and pchannel in self._kept:
-                self._kept[pchannel][one.names] += size_bytes
-            self._charge_rate(one.names, one.quota, size_bytes, now_ms)
+        for account in accounts:
+            if account.quota.bytes_kept and pchannel in self._kept:
+                self._kept[pchannel][account.names] += size_bytes
+            self._charge_rate(account.names, account.quota, size_bytes, now_ms)
 
     def admit_ephemeral(
         self, fold: Fold, vcid: int, size_bytes: int, writer: Writer
     ) -> Refusal | None:
         """Charge an ephemeral batch to the rates of its channel, or return why it must wait."""
         # What is never written adds nothing to the archive's debt.
-        accounts = [one for one in self.accounts_of(fold, vcid) if not one.slowed_topic]
+        accounts = [account for account in self.accounts_of(fold, vcid) if not account.slowed_topic]
         now_ms = self._runtime.monotonic_ms()
-        for one in accounts:
-            if refusal := self._share_problem(one, writer, size_bytes, now_ms):
+        for account in accounts:
+            if refusal := self._share_problem(account, writer, size_bytes, now_ms):
                 return refusal
-        for one in accounts:
-            one.spare_bytes -= size_bytes
-            self._charge_rate(one.names, one.quota, size_bytes, now_ms)
-            self._charge_share(one, writer, size_bytes, now_ms)
+        for account in accounts:
+            account.spare_bytes -= size_bytes
+            self._charge_rate(account.names, account.quota, size_bytes, now_ms)
+            self._charge_share(account, writer, size_bytes, now_ms)
         return None
 
     def _charge_rate(self, names: str, quota: Quota, size_bytes: int, now_ms: float) -> None:
@@ -487,10 +489,12 @@ class Quotas:
     def _tend(self, rules: Rules, now_ms: float) -> None:
         """Drop unneeded buckets and shares, and note which storage quotas are full by now."""
         quotas = rules.quotas
-        slowing = {one.names for _, accounts in self.slowed.values() for one in accounts.values()}
+        slowing = {
+            account.names for _, accounts in self.slowed.values() for account in accounts.values()
+        }
         self._buckets = {
-            names: one
-            for names, one in self._buckets.items()
+            names: bucket
+            for names, bucket in self._buckets.items()
             if names in quotas or names in slowing
         }
         for names, shares in list(self._shares.items()):

@@ -234,8 +234,12 @@ class StreamingNode:
         # Open segments take writes while etcd is down, so its heartbeats prove nothing about them.
         if self._session.fault and not self._context.records.store.can_announce:
             return self._session.fault
-        failing = (one for one in self._owners.values() if one.fault and one.machine.is_wanted)
-        return next((f"log {one.log_name} cannot be opened: {one.fault}" for one in failing), "")
+        failing = (
+            owner for owner in self._owners.values() if owner.fault and owner.machine.is_wanted
+        )
+        return next(
+            (f"log {owner.log_name} cannot be opened: {owner.fault}" for owner in failing), ""
+        )
 
     def _has_fault(self) -> bool:
         is_late = self._session.is_overdue and not self._context.records.store.can_announce
@@ -273,7 +277,9 @@ class StreamingNode:
     def _queued_bytes(self) -> int:
         """Return what waits for the logs, apart from what transfers and Kafka's requests count."""
         leaders = [leader for owner in self._owners.values() if (leader := owner.serving)]
-        queued = sum([max(0, one.sequencer.queued_bytes - one.borrowed_bytes) for one in leaders])
+        queued = sum(
+            [max(0, other.sequencer.queued_bytes - other.borrowed_bytes) for other in leaders]
+        )
         return max(0, queued - self.memory.requests.held_bytes + self.memory.frame_bytes)
 
     @property

@@ -25,5 +25,6 @@ async def configure_share_group(
     await leader.settled()
     await leader.prove()
     return ShareGroupSettings(
-        settings=tuple(group.settings.items()), vcids=[one.vcid for one in group.topics.values()]
+        settings=tuple(group.settings.items()),
+        vcids=[topic.vcid for topic in group.topics.values()],
     )

@@ -269,7 +269,7 @@ async def settled_layout(records: StreamRecords, pchannel: str) -> LayoutRecord:
 
 async def delete_cancelled_children(leader: PchannelLeader) -> None:
     """Delete what the failed attempts to split this log have left behind [C206]."""
-    attempts = [one for one in leader.layout.cancelled if one.parent == leader.name]
+    attempts = [attempt for attempt in leader.layout.cancelled if attempt.parent == leader.name]
     for name in (splits.log_of(child) for attempt in attempts for child in attempt.children):
         try:
             await _delete_unused(leader.context, name)

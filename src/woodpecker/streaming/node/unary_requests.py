@@ -127,13 +127,13 @@ async def committed(
         offsets=[
             requests.CommittedOffset(
                 vcid=vcid,
-                offset=one.offset,
-                leader_epoch=one.leader_epoch,
-                metadata=one.metadata,
+                offset=offset.offset,
+                leader_epoch=offset.leader_epoch,
+                metadata=offset.metadata,
             )
-            for vcid, one in (() if group is None else group.offsets)
+            for vcid, offset in (() if group is None else group.offsets)
         ],
-        pending=[one.vcid for one in pending],
+        pending=[offset.vcid for offset in pending],
     )
 
 
@@ -146,7 +146,9 @@ async def append_control(
     """
     if leader.refusal is not None:
         raise Refused(leader.refusal)
-    size = max([len(request.payload), *(len(one.payload) for one in request.broadcasts)])
+    size = max(
+        [len(request.payload), *(len(broadcast.payload) for broadcast in request.broadcasts)]
+    )
     most = leader.settings.message_max_bytes
     # Check the size here: the log would reject the record only after the fold had applied it.
     if size > most:

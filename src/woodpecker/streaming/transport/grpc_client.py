@@ -167,9 +167,9 @@ class GrpcDialer:
 
     def _close_unused(self, addresses: list[str]) -> None:
         """Close the unused channels that are outdated, or are among these and idle or too many."""
-        closing = [one for one in self._former if not self._users[one]]
-        self._former = [one for one in self._former if self._users[one]]
-        unused = [one for one in addresses if not self._users[self._channels[one]]]
+        closing = [former for former in self._former if not self._users[former]]
+        self._former = [former for former in self._former if self._users[former]]
+        unused = [known for known in addresses if not self._users[self._channels[known]]]
         for rank, address in enumerate(reversed(unused), 1):
             # A channel whose server is gone keeps reconnecting instead of becoming idle.
             is_idle = self._channels[address].get_state() is grpc.ChannelConnectivity.IDLE
@@ -199,7 +199,9 @@ class GrpcDialer:
                 self._renewing[stream.address] = self.runtime.spawn(work, "renew streams")
 
     async def _renew_at(self, address: str, token: str) -> None:
-        streams = [one for one in self._streams.values() if one.address == address and one.token]
+        streams = [
+            other for other in self._streams.values() if other.address == address and other.token
+        ]
         try:
             # Any call renews them, and this one asks for nothing.
             await self.endpoint(address).call(Locate(names=(), cached=True))

@@ -258,10 +258,13 @@ def _getter(names: Sequence[str]) -> Callable[[Any], tuple[Any, ...]]:
 def defaults_of(cls: type[Any]) -> dict[str, Any]:
     """Return the default of each field of a frame, or ``MISSING`` if it has none."""
     if issubclass(cls, Struct):
-        return {one.name: MISSING if one.required else one.default for one in structs.fields(cls)}
+        return {
+            field.name: MISSING if field.required else field.default
+            for field in structs.fields(cls)
+        }
     return {
-        one.name: one.default if one.default_factory is MISSING else one.default_factory()
-        for one in dataclasses.fields(cls)
+        field.name: field.default if field.default_factory is MISSING else field.default_factory()
+        for field in dataclasses.fields(cls)
     }
 
 
@@ -277,8 +280,8 @@ def _pair_shape(descriptor: Descriptor) -> Shape:
     parts = [_field(field, MISSING) for field in descriptor.fields]
 
     def fill(message: Any, value: Any) -> None:
-        for (put, _), each in zip(parts, value, strict=True):
-            put(message, each)
+        for (put, _), element in zip(parts, value, strict=True):
+            put(message, element)
 
     def read(message: Any) -> Any:
         return tuple(get(message) for _, get in parts)
@@ -339,8 +342,10 @@ def _enum(name: str, descriptor: EnumDescriptor) -> tuple[Put, Get]:
     cls, unknown = ENUMS[descriptor.name]
     prefix = "".join(f"_{letter}" if letter.isupper() else letter for letter in descriptor.name)
     prefix = prefix.removeprefix("_").upper()
-    numbers = {each: descriptor.values_by_name[f"{prefix}_{each.name}"].number for each in cls}
-    members = {number: each for each, number in numbers.items()}
+    numbers = {
+        member: descriptor.values_by_name[f"{prefix}_{member.name}"].number for member in cls
+    }
+    members = {number: member for member, number in numbers.items()}
 
     def put(message: Any, value: Any) -> None:
         setattr(message, name, numbers[value])
@@ -378,8 +383,8 @@ def _repeated_message(name: str, shape: Shape) -> tuple[Put, Get]:
     def put(message: Any, value: Any) -> None:
         if value:
             many = getattr(message, name)
-            for each in value:
-                fill(many.add(), each)
+            for element in value:
+                fill(many.add(), element)
 
     return put, lambda message: tuple(map(read, getattr(message, name)))
 
@@ -406,10 +411,12 @@ def _map_field(name: str, entry: Descriptor) -> tuple[Put, Get]:
     fill, read = shape_of(inner)
 
     def put(message: Any, value: Any) -> None:
-        for key, each in value.items():
-            fill(getattr(message, name)[key], each)
+        for key, element in value.items():
+            fill(getattr(message, name)[key], element)
 
-    return put, lambda message: {key: read(each) for key, each in getattr(message, name).items()}
+    return put, lambda message: {
+        key: read(element) for key, element in getattr(message, name).items()
+    }
 
 
 # ------------------------------------------------------------------------------ messages in columns
@@ -474,7 +481,7 @@ def _shortening_filter(properties: Any) -> Generator[int, None, None]:
         return
     distinct: dict[tuple[bytes, bytes], None] = {}
     for at in range(0, len(properties), TURN_WORK):
-        distinct |= {(one.name, one.value): None for one in properties[at : at + TURN_WORK]}
+        distinct |= {(pair.name, pair.value): None for pair in properties[at : at + TURN_WORK]}
         yield TURN_WORK
         if len(distinct) >= UNMATCHED_PROPERTIES:
             break

@@ -44,7 +44,7 @@ class Aliases:
             return field.with_type(pa.list_(self._field(kind.value_field, path)))
         if not isinstance(kind, pa.StructType):
             return field
-        inner = [self._field(one, f"{path}.{one.name}") for one in kind]
+        inner = [self._field(child, f"{path}.{child.name}") for child in kind]
         for alias, (at, first) in _aliases(kind).items():
             advice = f"Select it as {f'{path}.{alias}'!r} there"
             self._notices.warn(

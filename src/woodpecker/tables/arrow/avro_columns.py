@@ -88,8 +88,10 @@ class AvroColumns:
     """
 
     def __init__(self, schemas: Sequence[AvroSchema]) -> None:
-        self.names_records = len({name for one in schemas for name in one.record_names}) > 1
-        roots = [(one, one.named_root if self.names_records else one.root) for one in schemas]
+        self.names_records = len({name for schema in schemas for name in schema.record_names}) > 1
+        roots = [
+            (schema, schema.named_root if self.names_records else schema.root) for schema in schemas
+        ]
         plan = _merge(roots, frozenset(), _TEXT)
         self.has_records = isinstance(plan.kind, pa.StructType)
         self._plan = plan if self.has_records else _struct({PAYLOAD: plan})
@@ -122,7 +124,11 @@ def declared_fields(schemas: Sequence[AvroSchema]) -> pa.Schema:
 
     Values that have no common type are JSON, so that a table can tell them from strings.
     """
-    roots = [(one, _as_record(kind)) for one in schemas for kind in one.branches(one.named_root)]
+    roots = [
+        (schema, _as_record(kind))
+        for schema in schemas
+        for kind in schema.branches(schema.named_root)
+    ]
     kind = _merge(roots, frozenset(), _Plan(pa.json_())).kind
     return as_schema(kind) if isinstance(kind, pa.StructType) else pa.schema([])
 
@@ -164,7 +170,9 @@ def confusable_records(schemas: Sequence[AvroSchema]) -> frozenset[str]:
     seen: set[frozenset[int]] = set()
     pending: list[Choices] = [[(schema, schema.root) for schema in schemas]]
     while pending:
-        outer = [(one, branch) for one, kind in pending.pop() for branch in one.branches(kind)]
+        outer = [
+            (owner, branch) for owner, kind in pending.pop() for branch in owner.branches(kind)
+        ]
         # Recursive types lead to the same definitions again.
         if (key := frozenset(id(branch) for _, branch in outer if inner_types(branch))) in seen:
             continue
@@ -198,7 +206,9 @@ def _merge(choices: Choices, enclosing: frozenset[str], text: _Plan) -> _Plan:
     if names == {"map"}:
         item = _merge([(schema, branch["values"]) for schema, branch in branches], enclosing, text)
         kind = pa.map_(pa.string(), item.kind)
-        return _Plan(kind, lambda items: [(key, item.fit(one)) for key, one in items.items()])
+        return _Plan(
+            kind, lambda items: [(key, item.fit(element)) for key, element in items.items()]
+        )
     if names <= PRIMITIVE.keys():
         return _merge_scalars([branch for _, branch in branches], text)
     return text
@@ -234,7 +244,8 @@ def _merge_scalars(scalars: Sequence[dict[str, Any]], text: _Plan) -> _Plan:
     if any(map(_is_decimal, scalars)):
         return _merge_decimals(scalars, text) if all(map(_is_decimal, scalars)) else text
     kinds = {
-        LOGICAL.get((one["type"], logical_type(one)), PRIMITIVE[one["type"]]) for one in scalars
+        LOGICAL.get((scalar["type"], logical_type(scalar)), PRIMITIVE[scalar["type"]])
+        for scalar in scalars
     }
     if len(kinds) == 1:
         return _Plan(kinds.pop())
@@ -247,7 +258,7 @@ def _is_decimal(scalar: dict[str, Any]) -> bool:
 
 def _merge_decimals(decimals: Sequence[dict[str, Any]], text: _Plan) -> _Plan:
     # A scale may be negative or exceed the precision, which Parquet does not allow.
-    scale = max(0, *(one["scale"] for one in decimals))
-    digits = scale + max(0, *(one["precision"] - one["scale"] for one in decimals))
+    scale = max(0, *(decimal["scale"] for decimal in decimals))
+    digits = scale + max(0, *(decimal["precision"] - decimal["scale"] for decimal in decimals))
     # polars and DuckDB cannot read Arrow's 256-bit decimals.
     return _Plan(pa.decimal128(digits, scale)) if digits <= DECIMAL128_DIGITS else text

@@ -59,8 +59,8 @@ class PayloadBuilder:
             misfits += self._objects.unknown_fields(objects)
         else:
             names = self._objects.names
-            others = [{name: one[name] for name in one if name not in names} for one in objects]
-            column, found = self._others.build([one or None for one in others])
+            others = [{name: obj[name] for name in obj if name not in names} for obj in objects]
+            column, found = self._others.build([extra or None for extra in others])
             columns.append(column)
             misfits += found
         # A tombstone need not have the required fields.
@@ -94,7 +94,9 @@ class _Objects:
     """Builds the columns for the fields of payloads, or of the objects at one place in them."""
 
     def __init__(self, fields: Iterable[pa.Field[Any]], prefix: str, options: Options) -> None:
-        self._fields = [(one, _builder(one.type, prefix + one.name, options)) for one in fields]
+        self._fields = [
+            (field, _builder(field.type, prefix + field.name, options)) for field in fields
+        ]
         self._prefix = prefix
         self._options = options
         self.names = frozenset(field.name for field, _ in self._fields)
@@ -130,8 +132,8 @@ class _Objects:
             return []
         return [
             (row, unknown[name])
-            for row, one in enumerate(objects)
-            for name in one
+            for row, obj in enumerate(objects)
+            for name in obj
             if name in unknown
         ]
 
@@ -200,9 +202,9 @@ class _MapBuilder(_NestedBuilder):
         self._options = options
 
     def _build(self, values: list[Any]) -> tuple[Column, Misfits]:
-        if self._options.may_omit_names and any(RECORD_NAME in one for one in values):
+        if self._options.may_omit_names and any(RECORD_NAME in obj for obj in values):
             self._options.notices.warn(f"{self._path}.{RECORD_NAME}", _NAME_OMITTED)
-            values = [{key: one[key] for key in one if key != RECORD_NAME} for one in values]
+            values = [{key: obj[key] for key in obj if key != RECORD_NAME} for obj in values]
         offsets, items, misfits = _flattened(list(map(dict.values, values)), self._items)
         keys = pa.array(list(chain.from_iterable(values)), pa.string())
         maps: Any = pa.MapArray

@@ -112,7 +112,7 @@ class Inference:
         """Leave out the JSON payloads that cannot change the schema, without building dicts."""
         if self._by_majority or not self._root.fields:
             return texts
-        has_floats = any(float in one.counts and not one.is_text for one in self._root.walk())
+        has_floats = any(float in shape.counts and not shape.is_text for shape in self._root.walk())
         if has_floats and may_be_rounded(b"".join(texts)):
             return texts
         if self._check_known is None:
@@ -156,7 +156,9 @@ class Inference:
             if kind is NoneType or kind is Repeated or shape.is_text:
                 continue
             alike: list[Any] = (
-                values if len(kinds) == 1 else [one for one in values if type(one) is kind]
+                values
+                if len(kinds) == 1
+                else [element for element in values if type(element) is kind]
             )
             shape.counts[_SAME_AS.get(kind, kind)] += len(alike)
             if kind is dict:
@@ -188,7 +190,13 @@ class Inference:
         if excess <= 0:
             return
         objects = [shape for shape in self._root.walk() if shape.fields and shape.depth]
-        objects.sort(key=lambda one: (len(one.fields) < _MAP_FIELDS, one.counts[dict], -one.depth))
+        objects.sort(
+            key=lambda candidate: (
+                len(candidate.fields) < _MAP_FIELDS,
+                candidate.counts[dict],
+                -candidate.depth,
+            )
+        )
         for shape in objects:
             excess -= shape.size()
             # The inner objects are emptied too, so that their fields are not subtracted again.
@@ -204,8 +212,8 @@ def _by_field(objects: list[dict[str, Any]]) -> dict[str, list[Any]]:
     if len(names) * len(objects) <= 3 * sum(map(len, objects)):
         return {name: list(map(dict.get, objects, repeat(name))) for name in names}
     found = defaultdict(list)
-    for one in objects:
-        for name, value in one.items():
+    for obj in objects:
+        for name, value in obj.items():
             found[name].append(value)
     return found
 
@@ -263,7 +271,7 @@ def _type_of(shape: _Shape | None, *, is_open: bool = False) -> pa.DataType:
     # In a tie, the type that came first wins.
     [(kind, _)] = shape.votes().most_common(1)
     if kind is dict:
-        fields = [(name, _type_of(one, is_open=is_open)) for name, one in shape.fields.items()]
+        fields = [(name, _type_of(child, is_open=is_open)) for name, child in shape.fields.items()]
         # Parquet and DuckDB have no struct without fields.
         return pa.struct(fields if fields or is_open else [("_", text)])
     if kind is list:

@@ -166,7 +166,7 @@ class Converter:
             decoded = await self._decoder.decode(payloads.slice(first, DECODED_ROWS).to_pylist())
             columns, found = builder.build(decoded.values)
             parts.append(columns)
-            misfits += [(first + row, one) for row, one in malformed(decoded.reasons) + found]
+            misfits += [(first + row, misfit) for row, misfit in malformed(decoded.reasons) + found]
             if misfits and self._form.errors == "raise":
                 return [], misfits
         return [pa.concat_arrays(chunks) for chunks in zip(*parts, strict=True)], misfits

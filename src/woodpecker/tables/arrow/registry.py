@@ -86,8 +86,10 @@ class RegistryDecoder:
             return []
         return [
             row
-            for row, one in enumerate(payloads)
-            if one and (schema := self.avro_schema(one)) and schema.is_ambiguous(one[HEAD_BYTES:])
+            for row, payload in enumerate(payloads)
+            if payload
+            and (schema := self.avro_schema(payload))
+            and schema.is_ambiguous(payload[HEAD_BYTES:])
         ]
 
     async def declared_fields(self, source: Source, limit: int | None) -> Fields | None:

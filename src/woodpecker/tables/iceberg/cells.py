@@ -46,8 +46,8 @@ def parsable(payloads: Column, widest: int) -> int:
             return cells
         # Each item is an object or null, and counting two letters is far quicker than parsing.
         letters: Any = from_buffers(pa.uint8(), len(text), text)
-        found: list[Any] = [pc.equal(letters, pa.scalar(one, pa.uint8())) for one in b"{u"]
-        return int(sum(one.true_count for one in found)) * widest
+        found: list[Any] = [pc.equal(letters, pa.scalar(letter, pa.uint8())) for letter in b"{u"]
+        return int(sum(matches.true_count for matches in found)) * widest
 
     return _within_limit(len(payloads), most_cells) if widest else len(payloads)
 
@@ -87,7 +87,7 @@ def _cells(values: list[Any], kind: Any) -> int:  # noqa: ANN401  any Arrow type
     if pa.types.is_struct(kind):
         nested = [(field.name, field.type) for field in kind if pa.types.is_nested(field.type)]
         objects = objects_in(values) if nested else []
-        return sum(_cells([one.get(name) for one in objects], inner) for name, inner in nested)
+        return sum(_cells([obj.get(name) for obj in objects], inner) for name, inner in nested)
     if not pa.types.is_nested(kind):
         return 0
     items, item = items_in(values, kind), item_type(kind)

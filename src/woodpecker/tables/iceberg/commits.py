@@ -52,11 +52,15 @@ class Append:
         """Write the new manifests and their list, and return their paths."""
         added_path, merged_path, list_path = self.paths
         listed = self._parent.manifests(self._table.io) if self._parent else []
-        old = [one for one in listed if one.has_added_files() or one.has_existing_files()]
+        old = [
+            manifest
+            for manifest in listed
+            if manifest.has_added_files() or manifest.has_existing_files()
+        ]
         small = self._small(old)
         new = [self._added(added_path)] if self._files else []
         new += [self._merged(small, merged_path)] if small else []
-        replaced = {one.manifest_path for one in small}
+        replaced = {manifest.manifest_path for manifest in small}
         with manifests.write_manifest_list(
             format_version=self._metadata.format_version,
             output_file=self._table.io.new_output(list_path),
@@ -65,8 +69,10 @@ class Append:
             sequence_number=self._metadata.next_sequence_number(),
             avro_compression=self._codec,
         ) as writer:
-            writer.add_manifests([*new, *(one for one in old if one.manifest_path not in replaced)])
-        return [*(one.manifest_path for one in new), list_path]
+            writer.add_manifests(
+                [*new, *(manifest for manifest in old if manifest.manifest_path not in replaced)]
+            )
+        return [*(manifest.manifest_path for manifest in new), list_path]
 
     def commit(self, in_summary: dict[str, str], properties: dict[str, str]) -> None:
         """Make the snapshot current, unless the table has a newer one than its parent [C321]."""
@@ -102,14 +108,17 @@ class Append:
             return []
         # Those of an older partitioning no longer grow, and may name a column that was dropped.
         own = [
-            one
-            for one in old
-            if one.content == manifests.ManifestContent.DATA
-            and one.partition_spec_id == self._metadata.default_spec_id
+            manifest
+            for manifest in old
+            if manifest.content == manifests.ManifestContent.DATA
+            and manifest.partition_spec_id == self._metadata.default_spec_id
         ]
         sizes = [
-            ((one.added_files_count or 0) + (one.existing_files_count or 0), one.manifest_length)
-            for one in own
+            (
+                (manifest.added_files_count or 0) + (manifest.existing_files_count or 0),
+                manifest.manifest_length,
+            )
+            for manifest in own
         ]
         chosen = to_merge(
             sizes,

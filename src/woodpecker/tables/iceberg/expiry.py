@@ -29,18 +29,20 @@ MOST_AT_ONCE = 10_000
 
 def _snapshots_of(metadata: TableMetadata) -> dict[int, upkeep.IcebergSnapshot]:
     return {
-        one.snapshot_id: upkeep.IcebergSnapshot(
-            one.parent_snapshot_id,
-            one.timestamp_ms,
-            bool(one.summary and one.summary[PROPERTY]),
-            one.sequence_number or 0,
+        snapshot.snapshot_id: upkeep.IcebergSnapshot(
+            snapshot.parent_snapshot_id,
+            snapshot.timestamp_ms,
+            bool(snapshot.summary and snapshot.summary[PROPERTY]),
+            snapshot.sequence_number or 0,
         )
-        for one in metadata.snapshots
+        for snapshot in metadata.snapshots
     }
 
 
 def _log_of(metadata: TableMetadata) -> list[upkeep.LogEntry]:
-    return [upkeep.LogEntry(one.snapshot_id, one.timestamp_ms) for one in metadata.snapshot_log]
+    return [
+        upkeep.LogEntry(logged.snapshot_id, logged.timestamp_ms) for logged in metadata.snapshot_log
+    ]
 
 
 def expired_in(metadata: TableMetadata, now_ms: int) -> list[int]:
@@ -75,8 +77,8 @@ def expire(table: Table, load: Callable[[], Table], now_ms: int, token: str, ste
     intent = orphans.write_intent(newest, newest.io, token, paths)
     _remove(newest, ids)
     # A snapshot that is new since the search may use the files. Then they wait for the sweep.
-    known = {one.snapshot_id for one in table.snapshots()} - ids
-    if all(one.snapshot_id in known for one in newest.snapshots()):
+    known = {snapshot.snapshot_id for snapshot in table.snapshots()} - ids
+    if all(snapshot.snapshot_id in known for snapshot in newest.snapshots()):
         orphans.delete(newest.io, [*paths, intent], step)
 
 
@@ -145,19 +147,19 @@ def _requirements(table: Table) -> tuple[Any, ...]:
 def _files_only_in(table: Table, ids: set[int], step: Step) -> set[str]:
     """Find the files that no other snapshot has. While all commits append, this reads few."""
     metadata, io = table.metadata, table.io
-    kept = [one for one in metadata.snapshots if one.snapshot_id not in ids]
-    kept_lists = {one.manifest_list for one in kept}
-    gone = [one for one in metadata.snapshots if one.manifest_list not in kept_lists]
-    in_use = {one.manifest_path for one in _manifests(table, _ends_of(metadata, kept), step)}
+    kept = [other for other in metadata.snapshots if other.snapshot_id not in ids]
+    kept_lists = {other.manifest_list for other in kept}
+    gone = [other for other in metadata.snapshots if other.manifest_list not in kept_lists]
+    in_use = {file.manifest_path for file in _manifests(table, _ends_of(metadata, kept), step)}
     # An append has all the data files of its parent.
     continued = {
-        one.parent_snapshot_id
-        for one in metadata.snapshots
-        if one.summary and one.summary.operation == Operation.APPEND
+        other.parent_snapshot_id
+        for other in metadata.snapshots
+        if other.summary and other.summary.operation == Operation.APPEND
     }
-    found = {one.manifest_list for one in gone}
-    found |= {one.statistics_path for one in metadata.statistics if one.snapshot_id in ids}
-    found -= {one.statistics_path for one in metadata.statistics if one.snapshot_id not in ids}
+    found = {other.manifest_list for other in gone}
+    found |= {file.statistics_path for file in metadata.statistics if file.snapshot_id in ids}
+    found -= {file.statistics_path for file in metadata.statistics if file.snapshot_id not in ids}
     to_open: dict[str, ManifestFile] = {}
     for snapshot in gone:
         # Another tool's expiry may have deleted the file.
@@ -182,9 +184,13 @@ def _ends_of(metadata: TableMetadata, kept: list[Snapshot]) -> list[Snapshot]:
 
     A snapshot takes its old manifests from its parent, so the others have none that these lack.
     """
-    ids = {one.snapshot_id for one in kept}
+    ids = {snapshot.snapshot_id for snapshot in kept}
     named = {ref.snapshot_id for ref in metadata.refs.values()}
-    return [one for one in kept if one.parent_snapshot_id not in ids or one.snapshot_id in named]
+    return [
+        snapshot
+        for snapshot in kept
+        if snapshot.parent_snapshot_id not in ids or snapshot.snapshot_id in named
+    ]
 
 
 def _manifests(table: Table, snapshots: Sequence[Snapshot], step: Step) -> Iterable[ManifestFile]:

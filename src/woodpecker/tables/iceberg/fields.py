@@ -64,10 +64,10 @@ def _discovered(known: Any, values: list[Any]) -> Any:  # noqa: ANN401  any nest
     if pa.types.is_struct(known):
         names, objects = set(known.names), objects_in(values)
         inference = Inference(by_majority=True)
-        news = (one for one in objects if not names.issuperset(one))
-        inference.add([{name: one[name] for name in one if name not in names} for one in news])
+        news = (obj for obj in objects if not names.issuperset(obj))
+        inference.add([{name: obj[name] for name in obj if name not in names} for obj in news])
         inner = [
-            field.with_type(_discovered(field.type, [one.get(field.name) for one in objects]))
+            field.with_type(_discovered(field.type, [obj.get(field.name) for obj in objects]))
             for field in known
             if pa.types.is_nested(field.type)
         ]
@@ -86,7 +86,9 @@ def items_in(values: list[Any], kind: pa.DataType) -> list[Any]:
     """Return the items of those decoded values that a list or a map of this type can hold."""
     if pa.types.is_map(kind):
         return list(chain.from_iterable(map(dict.values, objects_in(values))))
-    return list(chain.from_iterable(one for one in values if type(one) in (list, tuple)))
+    return list(
+        chain.from_iterable(element for element in values if type(element) in (list, tuple))
+    )
 
 
 def item_type(kind: Any) -> Any:  # noqa: ANN401  any list or map
@@ -117,7 +119,7 @@ def type_to_hold(value: object, shape: pa.DataType) -> pa.DataType | None:
     if pa.types.is_struct(kind) or not values:
         return None
     inference = Inference(by_majority=True)
-    inference.add([{"": one} for one in values])
+    inference.add([{"": element} for element in values])
     leaf = _storable_value(inference.open_fields().field(0).type)
     return None if leaf is None or leaf == JSON else with_values(shape, lambda *_: leaf)
 
@@ -132,7 +134,7 @@ def with_values(kind: Any, change: Callable[[str, Any], Any], path: str | None =
     if pa.types.is_struct(kind):
         prefix = "" if path is None else f"{path}."
         return pa.struct(
-            {one.name: with_values(one.type, change, prefix + one.name) for one in kind}
+            {field.name: with_values(field.type, change, prefix + field.name) for field in kind}
         )
     if pa.types.is_nested(kind):
         return _with_item(kind, with_values(item_type(kind), change, path))

@@ -85,7 +85,7 @@ def sweep(table: Table, load: Callable[[], Table], now_ms: int, step: Step) -> N
         step()
     orphans = own_files(newest, named)
     orphans.difference_update(files_of(newest.snapshots(), io, step))
-    orphans.difference_update(one.statistics_path for one in newest.metadata.statistics)
+    orphans.difference_update(file.statistics_path for file in newest.metadata.statistics)
     delete(io, [*sorted(orphans), *intents], step)
 
 

@@ -111,7 +111,7 @@ class _Items:
         if type(value) not in ((dict,) if self._is_map else (list, tuple)):
             raise _Unfit(value, partial(wrong_value, self._path, value, self._kind))
         items = value.values() if self._is_map else value
-        placed = [None if one is None else self._item.place(one, row) for one in items]
+        placed = [None if element is None else self._item.place(element, row) for element in items]
         return dict(zip(value, placed, strict=True)) if self._is_map else placed
 
     def wanted(self) -> pa.DataType | None:
@@ -127,7 +127,7 @@ class _Object:
         self._prefix = prefix
         self._options = options
         self._given = given
-        self._types: dict[str, pa.DataType] = {one.name: one.type for one in kind}
+        self._types: dict[str, pa.DataType] = {child.name: child.type for child in kind}
         self._columns: dict[str, _Column] = {}
         self._typed_extras: dict[str, dict[str, _Column]] = {}
         for name, inner in self._types.items():

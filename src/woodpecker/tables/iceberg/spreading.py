@@ -24,7 +24,7 @@ def without_extras(kind: Any, given: frozenset[str], prefix: str = "") -> Any:  
         return pa.list_(without_extras(kind.value_type, given, prefix))
     if not pa.types.is_struct(kind):
         return kind
-    types = {one.name: one.type for one in kind}
+    types = {field.name: field.type for field in kind}
     fields: dict[str, Any] = {}
     for name, inner in types.items():
         is_widened = inner == pa.int64() and types.get(extra_name(name, _DOUBLE)) == pa.float64()
@@ -37,15 +37,17 @@ def without_extras(kind: Any, given: frozenset[str], prefix: str = "") -> Any:  
 
 def spread(parsed: dict[str, Any], fields: Any, count: int) -> list[Column]:  # noqa: ANN401  a schema or a struct
     """Return a column for each of ``fields``, given those that were parsed without the extras."""
-    for one in fields:
-        numbers = parsed.get(one.name)
-        if one.type == pa.int64() and numbers is not None and numbers.type == pa.float64():
+    for field in fields:
+        numbers = parsed.get(field.name)
+        if field.type == pa.int64() and numbers is not None and numbers.type == pa.float64():
             is_whole, null = pc.equal(pc.floor(numbers), numbers), pa.scalar(None, pa.float64())
-            parsed[one.name] = pc.if_else(is_whole, numbers, null)
-            parsed[extra_name(one.name, _DOUBLE)] = pc.if_else(is_whole, null, numbers)
+            parsed[field.name] = pc.if_else(is_whole, numbers, null)
+            parsed[extra_name(field.name, _DOUBLE)] = pc.if_else(is_whole, null, numbers)
     return [
-        _as_type(parsed[one.name], one.type) if one.name in parsed else pa.nulls(count, one.type)
-        for one in fields
+        _as_type(parsed[field.name], field.type)
+        if field.name in parsed
+        else pa.nulls(count, field.type)
+        for field in fields
     ]
 
 

@@ -62,7 +62,7 @@ def sync_local(locations: Iterable[str], table_location: str) -> None:
         with path.open("rb") as file:
             sync_file(file.fileno())
         # The directories of the table and of its namespace may be new too.
-        inner = (one for one in path.parents if one.is_relative_to(root.parent.parent))
+        inner = (parent for parent in path.parents if parent.is_relative_to(root.parent.parent))
         directories |= dict.fromkeys([path.parent, *inner])
     for directory in directories:
         sync_directory(directory)

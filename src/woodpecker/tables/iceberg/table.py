@@ -248,7 +248,7 @@ class BlockingTable:
             f'{own} and "time" = {time_us} and seq = {seq} and "index" = {index}',
             f'{own} and "time" >= {time_us} and (seq > {seq} or (seq = {seq} and "index" > {index}))',
         )
-        scans = (self._table.scan(one, ("partition",), limit=1) for one in filters)
+        scans = (self._table.scan(row_filter, ("partition",), limit=1) for row_filter in filters)
         try:
             return not any(scan.to_arrow().num_rows for scan in scans)
         except (ValueError, NotImplementedError) as error:
@@ -280,15 +280,15 @@ class BlockingTable:
         if not (found := self._renamings()):
             return
         with table.update_schema() as update:
-            for one in found:
-                update.update_column(one.path, doc=one.comment)
-                update.rename_column(one.path, one.name)
+            for renaming in found:
+                update.update_column(renaming.path, doc=renaming.comment)
+                update.rename_column(renaming.path, renaming.name)
         self.refresh()
-        for one in found:
+        for renaming in found:
             _log.warning(
                 "table %s: the column %s is now called %s, because some valid values of its field "
                 "are in other columns. Change your queries to read all of them",
-                self._wanted.name, ".".join(one.path), one.name,
+                self._wanted.name, ".".join(renaming.path), renaming.name,
             )  # fmt: skip
 
     def write(self, batch: Batch) -> None:
@@ -409,11 +409,14 @@ def _spec_names(table: Table) -> list[str]:
 
 
 def _history(table: Table) -> Iterator[tuple[int, str | None]]:
-    for one in ancestors_of(table.current_snapshot(), table.metadata):
-        yield one.sequence_number or 0, one.summary[PROPERTY] if one.summary else None
+    for snapshot in ancestors_of(table.current_snapshot(), table.metadata):
+        yield (
+            snapshot.sequence_number or 0,
+            snapshot.summary[PROPERTY] if snapshot.summary else None,
+        )
 
 
 def _forget_history(table: Table) -> None:
     """Keep only the current snapshot in memory, because a process may hold many tables."""
-    current = [one for one in [table.current_snapshot()] if one is not None]
+    current = [snapshot for snapshot in [table.current_snapshot()] if snapshot is not None]
     table.metadata = table.metadata.model_copy(update={"snapshots": current, "snapshot_log": []})

@@ -57,9 +57,12 @@ class AvroSchema:
         self._named: dict[str, Any] = {}
         parsed: dict[str, Any] = {}
         try:
-            for each in (*referenced, text):
+            for schema_text in (*referenced, text):
                 # Only a parsed record remembers referenced types. Wrapping adds no bytes.
-                field = {"name": "value", "type": json.loads(each, object_hook=before_parsing)}
+                field = {
+                    "name": "value",
+                    "type": json.loads(schema_text, object_hook=before_parsing),
+                }
                 wrapper = {"type": "record", "name": "_WoodpeckerValue", "fields": [field]}
                 parsed = fastavro.parse_schema(wrapper, self._named)
         except Exception as error:  # fastavro's errors have no common base class.
@@ -114,7 +117,7 @@ class AvroSchema:
     def branches(self, kind: AvroType) -> list[dict[str, Any]]:
         """Return the definitions of the types, other than null, that a value may have."""
         if isinstance(kind, list):
-            return [branch for each in kind for branch in self.branches(each)]
+            return [branch for alternative in kind for branch in self.branches(alternative)]
         found = self._named.get(kind, {"type": kind}) if isinstance(kind, str) else kind
         return [] if found["type"] == "null" else [found]
 

@@ -193,7 +193,9 @@ async def _read_more(context: RequestContext, name: str, found: dict[int, list[R
         while offset < end:
             fetched = await partition.fetch(offset, FETCH_BYTES, FETCH_WAIT_MS, committed=True)
             for batch in fetched.batches:
-                records += [one for one in _records_of(batch, index) if one.offset >= offset]
+                records += [
+                    record for record in _records_of(batch, index) if record.offset >= offset
+                ]
                 offset = batch.base_offset + batch.count
             # A fetch from memory never waits, and clients must be served meanwhile.
             await asyncio.sleep(0)

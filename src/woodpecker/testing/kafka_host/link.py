@@ -53,8 +53,10 @@ class Host:
     def __init__(self) -> None:
         self.owner = getpid()
         self._has_refused = False
-        paths = [os.path.abspath(one) for one in sys.path if isinstance(one, str)]  # noqa: PTH100
-        env = {key: one for key, one in os.environ.items() if not key.startswith(HIDDEN_VARIABLES)}
+        paths = [os.path.abspath(path) for path in sys.path if isinstance(path, str)]  # noqa: PTH100
+        env = {
+            key: text for key, text in os.environ.items() if not key.startswith(HIDDEN_VARIABLES)
+        }
         try:
             # In a session of its own, it survives the Ctrl-C that interrupts a notebook's cell.
             self._process = Popen(

@@ -210,7 +210,7 @@ def _super_users(given: Mapping[str, str], users: Mapping[str, str]) -> frozense
             f"{SUPER_USERS} and {AUTHORIZER} need users, because ACLs apply only to clients that "
             "log in: give the test broker some"
         )
-    principals = [one.strip() for one in given.get(SUPER_USERS, "").split(";") if one.strip()]
+    principals = [user.strip() for user in given.get(SUPER_USERS, "").split(";") if user.strip()]
     names = {f"User:{name}": name for name in users}
     for principal in principals:
         if principal not in names:

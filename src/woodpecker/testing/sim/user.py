@@ -127,8 +127,8 @@ class Simulation:
         return list(self._processes)
 
     def _weather(self, faults: tuple[Fault, ...], rate: float, latency_ms: float) -> Weather:
-        each = rate / len(faults)
-        return Weather(rates={fault: each for fault in faults if rate}, latency_ms=latency_ms)
+        per_fault = rate / len(faults)
+        return Weather(rates={fault: per_fault for fault in faults if rate}, latency_ms=latency_ms)
 
 
 Scenario = Callable[[Simulation], Awaitable[None]]

@@ -165,24 +165,27 @@ class ChannelRestore:
                 single_subscriptions=topic.single_subscriptions,
             )
             await ask_coordinator(self._service, finish, self._what, changes=True)
-        slices = [one for archive in fold.archives.values() for one in archive.slices]
+        slices = [slice_ for archive in fold.archives.values() for slice_ in archive.slices]
         # A slice can begin with messages that were trimmed.
         counts = (
-            min(sum(one.messages for one in fold.archives.of(vcid).slices), ends.next - ends.start)
+            min(
+                sum(slice_.messages for slice_ in fold.archives.of(vcid).slices),
+                ends.next - ends.start,
+            )
             for vcid, ends in fold.offsets.items()
         )
         return RestoredChannel(
             partitions=count,
             messages=sum(counts),
-            bytes=sum(one.content_bytes for one in slices),
+            bytes=sum(slice_.content_bytes for slice_ in slices),
             groups=tuple(groups),
             subscriptions=tuple(sorted({name for _, name in (*fold.subscriptions, *fold.queues)})),
         )
 
     async def _originals(self, first: int) -> dict[int, dict[int, int]]:
         """Return whose positions each partition accepts, and up to which seq [C802]."""
-        holders = [self._backup.holder(one) for one in self._partitions]
-        histories = {one: await self._backup.history(one) for one in sorted(set(holders))}
+        holders = [self._backup.holder(partition) for partition in self._partitions]
+        histories = {holder: await self._backup.history(holder) for holder in sorted(set(holders))}
         return {
             first + index: histories[holders[index]].originals_of(old.vcid)
             | {old.vcid: self._sources[index].next_seq}
@@ -190,16 +193,19 @@ class ChannelRestore:
         }
 
     async def _load_sources(self) -> None:
-        for pchannel in sorted({self._backup.holder(one) for one in self._partitions}):
+        for pchannel in sorted({self._backup.holder(partition) for partition in self._partitions}):
             self._losses.check_whole(self._backup.contents, log_of(pchannel))
         self._losses.check_moment(self._backup.contents)
-        for one in self._partitions:
-            self._sources.append(await self._backup.fold(self._backup.holder(one)))
-            if one.vcid not in self._sources[-1].vchannels:
+        for partition in self._partitions:
+            self._sources.append(await self._backup.fold(self._backup.holder(partition)))
+            if partition.vcid not in self._sources[-1].vchannels:
                 raise NotFound(
-                    f"channel {one.name!r} was deleted during the backup: use an older one"
+                    f"channel {partition.name!r} was deleted during the backup: use an older one"
                 )
-        folds = {one.vcid: fold for one, fold in zip(self._partitions, self._sources, strict=True)}
+        folds = {
+            partition.vcid: fold
+            for partition, fold in zip(self._partitions, self._sources, strict=True)
+        }
         self._missing = rules.missing_copies(self._backup.unfinished_broadcasts(), folds)
 
     async def _is_there(self, wanted: VchannelRecord, ages: AgeLimits) -> bool:
@@ -245,13 +251,14 @@ class ChannelRestore:
         mirrors = Mirrors(self._service)
         states = await mirrors.describe(partitions)
         ends = [
-            source.offsets.get(one.vcid)
-            for one, source in zip(self._partitions, self._sources, strict=True)
+            source.offsets.get(partition.vcid)
+            for partition, source in zip(self._partitions, self._sources, strict=True)
         ]
         added = Counter(vcid for vcid, _ in self._missing)
         if len(states) != len(ends) or any(
-            end is not None and (state.end != end.next + added[one.vcid] or state.start > end.start)
-            for one, state, end in zip(self._partitions, states, ends, strict=True)
+            end is not None
+            and (state.end != end.next + added[partition.vcid] or state.start > end.start)
+            for partition, state, end in zip(self._partitions, states, ends, strict=True)
         ):
             return "has been written to or trimmed since it was restored"
         fold, (homes, decided) = self._first_fold(wanted, found.vcid), await self._homes()
@@ -259,7 +266,9 @@ class ChannelRestore:
         for home in homes:
             groups = rules.offsets_of_groups(home, now, decided, is_mirror=bool(fold.mirrors))
             for name, offsets in groups:
-                saved = {now[v].vcid: min(one.offset, now[v].end) for v, one in offsets.items()}
+                saved = {
+                    now[v].vcid: min(offset.offset, now[v].end) for v, offset in offsets.items()
+                }
                 if not saved.items() <= (await mirrors.group(name, partitions)).offsets.items():
                     changes.note(f"offsets of group {name!r}")
         return await comparing.partitions_difference(self._client, partitions, fold, changes)
@@ -275,11 +284,13 @@ class ChannelRestore:
             names = [partition_name(found.name, at) for at in range(found.partitions)]
             located = await ask_coordinator(self._service, Locate(names=names), self._what)
             states = await Mirrors(self._service).describe(located.channels)
-            count = sum(one.end - one.start for one in states)
+            count = sum(state.end - state.start for state in states)
             saved = (
-                max(0, min(state.end, source.offsets[one.vcid].next) - state.start)
-                for state, one, source in zip(states, self._partitions, self._sources, strict=False)
-                if one.vcid in source.offsets
+                max(0, min(state.end, source.offsets[partition.vcid].next) - state.start)
+                for state, partition, source in zip(
+                    states, self._partitions, self._sources, strict=False
+                )
+                if partition.vcid in source.offsets
             )
             newer = count - sum(saved) if is_same else 0
         if not is_same:
@@ -299,8 +310,8 @@ class ChannelRestore:
             return set()
         return {
             name
-            for one, source in zip(self._partitions, self._sources, strict=True)
-            for _, name in source.subscriptions.keys_of(one.vcid)
+            for partition, source in zip(self._partitions, self._sources, strict=True)
+            for _, name in source.subscriptions.keys_of(partition.vcid)
             if table_of(name) is not None
         }
 
@@ -310,7 +321,9 @@ class ChannelRestore:
         attributes, age_s = repaired(old.attributes, old.retention_age_s)
         if old.name != self._name:
             # No copier knows the new name.
-            attributes = tuple(one for one in attributes if not one[0].startswith(MIRROR_PREFIX))
+            attributes = tuple(
+                attribute for attribute in attributes if not attribute[0].startswith(MIRROR_PREFIX)
+            )
         if default_retention.inherited_ms(attributes) is not None:
             defaults = (await self._records.load(TOPIC_DEFAULTS)).record
             default_ms = None if defaults is None else defaults.retention_ms
@@ -324,10 +337,10 @@ class ChannelRestore:
             attributes=attributes,
             retention_age_s=age_s,
             single_subscriptions=tuple(
-                one for one in old.single_subscriptions if one not in left_out
+                name for name in old.single_subscriptions if name not in left_out
             ),
         )
-        spans = map(span_of, self._sources, (one.vcid for one in self._partitions))
+        spans = map(span_of, self._sources, (partition.vcid for partition in self._partitions))
         return ages.of_topic(topic, filter(None, spans))
 
     def _first_fold(self, topic: VchannelRecord, first: int) -> Fold:
@@ -347,8 +360,8 @@ class ChannelRestore:
             ArchiveWriter(self._env, log, fold.last_tick),
             defaultdict[str, dict[int, int]](dict),
         )
-        for index, one in enumerate(self._partitions):
-            by_log[self._backup.holder(one)][one.vcid] = first + index
+        for index, partition in enumerate(self._partitions):
+            by_log[self._backup.holder(partition)][partition.vcid] = first + index
         if fold.growths and await find_level(self._records) < GROWTH_CUTS:
             raise InvalidRequest(needs_level("restoring a channel that has grown", GROWTH_CUTS))
         for pchannel, new in by_log.items():
@@ -392,7 +405,7 @@ class ChannelRestore:
     ) -> list[str]:
         """Give the groups their places before any of their members can find the topic."""
         old = self._partitions[0]
-        new = {one.vcid: first + index for index, one in enumerate(self._partitions)}
+        new = {partition.vcid: first + index for index, partition in enumerate(self._partitions)}
         requests: list[RestoreGroup | RestoreShareGroup] = []
         for home in homes:
             requests += [
@@ -402,10 +415,10 @@ class ChannelRestore:
                     vcids=[new[vcid] for vcid in offsets],
                     # A backup without a cut may have a commit, but not its messages [C46].
                     offsets=[
-                        min(one.offset, fold.offsets[new[vcid]].next)
-                        for vcid, one in offsets.items()
+                        min(offset.offset, fold.offsets[new[vcid]].next)
+                        for vcid, offset in offsets.items()
                     ],
-                    metadata=[one.metadata for one in offsets.values()],
+                    metadata=[offset.metadata for offset in offsets.values()],
                 )
                 for name, offsets in rules.offsets_of_groups(
                     home, new, decided, is_mirror=bool(fold.mirrors)
@@ -436,4 +449,4 @@ class ChannelRestore:
                 self._losses.note("a group cannot continue where it was", [error])
 
         await in_pool(send, requests, GROUPS_AT_ONCE)
-        return sorted(one.group for one in requests)
+        return sorted(request.group for request in requests)

@@ -46,10 +46,10 @@ class ObjectChecks:
             if not archive.slices:
                 continue
             channel, kept = fold.vchannels[vcid].name, kept_in(fold, vcid)
-            for one in archive.slices:
-                stored = fold.archive_objects[one.token]
+            for slice_ in archive.slices:
+                stored = fold.archive_objects[slice_.token]
                 objects = self._slices[stored.stored_in or pchannel]
-                objects.setdefault(name_of(stored), []).append(_ListedSlice(channel, kept, one))
+                objects.setdefault(name_of(stored), []).append(_ListedSlice(channel, kept, slice_))
 
     def of(self, pchannel: str, name: str) -> Checks:
         """Return the checks for an object of a pchannel's log."""
@@ -58,8 +58,10 @@ class ObjectChecks:
             return {0: partial(_checking_fork, where)}
         # If several folds list a slice, the key leaves only the check of the one added last.
         return {
-            one.at: partial(checking_slice, one, kept, f"channel {channel!r} is damaged in {where}")
-            for channel, kept, one in self._slices[pchannel].get(name, ())
+            slice_.at: partial(
+                checking_slice, slice_, kept, f"channel {channel!r} is damaged in {where}"
+            )
+            for channel, kept, slice_ in self._slices[pchannel].get(name, ())
         }
 
 

@@ -27,13 +27,15 @@ async def backup_with(
     """
     env, finished = client.environment, (await place.newest()).catalog.finished
     here = await store_id_in(env.catalog.store), env.url
-    own = [one for one in finished if (one.store_id, one.source) == here]
-    is_own = name is None and len({one.store for one in own}) == 1
+    own = [backup for backup in finished if (backup.store_id, backup.source) == here]
+    is_own = name is None and len({backup.store for backup in own}) == 1
     chosen = await (place.newest_usable(own) if is_own else place.find(name))
     source = await open_backup(place, chosen)
-    continued = (one.store for one in finished if one.name in (source.index.continues or ()))
+    continued = (
+        backup.store for backup in finished if backup.name in (source.index.continues or ())
+    )
     stores = {chosen.store, *continued}
-    related = [one for one in reversed(finished) if one.store in stores]
+    related = [backup for backup in reversed(finished) if backup.store in stores]
     try:
         check_parts(source, parts)
     except NotFound as error:
@@ -44,7 +46,7 @@ async def backup_with(
                 break
         raise
     if name is None:
-        older = [one for one in related if number_of(one.name) < number_of(chosen.name)]
+        older = [backup for backup in related if number_of(backup.name) < number_of(chosen.name)]
         if namesakes := await _namesakes(place, source, older, parts):
             raise InvalidRequest(
                 f"{'; '.join(namesakes)}. Choose one, or the newest with --name {chosen.name}"

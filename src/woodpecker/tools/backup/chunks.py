@@ -212,7 +212,7 @@ class ChunkOutput(Output):
     def continue_after(self, attempt: ChunkOutput) -> None:
         """Reuse the objects of an attempt that the log has overtaken, so that this one is short."""
         self._objects |= attempt._objects
-        self._objects |= {one.payload: one for one in _of_kind(attempt._frames, form.OBJECT)}
+        self._objects |= {frame.payload: frame for frame in _of_kind(attempt._frames, form.OBJECT)}
 
     def reuse_blocks(self, segment_id: int) -> None:
         frame = self._blocks[segment_id]
@@ -238,10 +238,10 @@ class ChunkOutput(Output):
 
     async def finish(self) -> None:
         frames = self._frames
-        for number, one in enumerate(frames):
-            is_object = one.kind == form.OBJECT.decode()
-            if is_object and (checked := self.checked[one.payload.decode()]) != one.checked:
-                frames[number] = one.changed(checked=checked)
+        for number, frame in enumerate(frames):
+            is_object = frame.kind == form.OBJECT.decode()
+            if is_object and (checked := self.checked[frame.payload.decode()]) != frame.checked:
+                frames[number] = frame.changed(checked=checked)
         self._finished(await self._uploads.add(backup_place.encode_recipe(frames)))
 
     def _coarsened(self, usual_bytes: int) -> int:

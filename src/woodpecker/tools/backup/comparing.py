@@ -81,14 +81,18 @@ async def log_difference(
     if (found.options, found.attributes) != (options, wanted.attributes):
         changes.note("settings")
     stored = await ordinary_cursors(env, found.log_id)
-    if {one.name: (one.cursor.position, one.cursor.data) for one in stored if one.cursor} != {
-        name: (min(one.position, copy.next_seq), one.data)
-        for name, one in copy.cursors.items()
-        if holders_in(name, one) is None
+    if {
+        cursor.name: (cursor.cursor.position, cursor.cursor.data)
+        for cursor in stored
+        if cursor.cursor
+    } != {
+        name: (min(cursor.position, copy.next_seq), cursor.data)
+        for name, cursor in copy.cursors.items()
+        if holders_in(name, cursor) is None
     }:
         changes.note("cursors")
     log = Log(env, found.name, found.log_id)
-    objects = {one.name: one for one in await log.objects.list()}
+    objects = {obj.name: obj for obj in await log.objects.list()}
     if missing := copy.objects.keys() - objects.keys():
         return f"lacks the backup's object {min(missing)!r}"
     if objects.keys() - copy.objects.keys():
@@ -113,19 +117,19 @@ async def partitions_difference(
     layout = await load_layout(records)
     holders = holders_of(layout)
     names = {name for _, name in (*wanted.subscriptions, *wanted.queues)}
-    for one in partitions:
-        pchannel = holders.of(one.pchannel, one.vcid)
+    for partition in partitions:
+        pchannel = holders.of(partition.pchannel, partition.vcid)
         try:
             if pchannel not in verifiers:
                 log = await client.open_log(log_of(pchannel))
                 lineage = await open_lineage(client, layout, pchannel, log)
                 verifiers[pchannel] = ArchiveVerifier(lineage, records, env.runtime)
-            await verifiers[pchannel].verify(one.vcid, Verified())
+            await verifiers[pchannel].verify(partition.vcid, Verified())
         except Corrupt as error:
             return f"is damaged ({error})"
-        found = _progress(await verifiers[pchannel].fold(), one.vcid)
+        found = _progress(await verifiers[pchannel].fold(), partition.vcid)
         # The service may since have extended a subscription to a partition that lacked it.
-        if found.keys() - names or not _progress(wanted, one.vcid).items() <= found.items():
+        if found.keys() - names or not _progress(wanted, partition.vcid).items() <= found.items():
             changes.note("subscriptions")
     return ""
 
@@ -146,8 +150,10 @@ def advice(kind: str, old: str, count: int | None, newer: int = 0) -> str:
         count: how many entries or offsets it has, if that is known. Not every offset has a message.
         newer: how many of those the backup is known to lack.
     """
-    one, many = ("entry", "entries") if kind == "log" else ("offset", "offsets")
-    lost = f"all its {many}" if count is None else f"its {count:,} {one if count == 1 else many}"
+    singular, many = ("entry", "entries") if kind == "log" else ("offset", "offsets")
+    lost = (
+        f"all its {many}" if count is None else f"its {count:,} {singular if count == 1 else many}"
+    )
     lost += f" ({newer:,} newer than the backup)" if newer else ""
     lost += "" if kind == "log" else ", their messages"
     rest = "the positions of its consumers"

@@ -195,7 +195,7 @@ async def _copy_once(
         logs=tuple(logs),
         records=records,
         checkpoints={name: copy.checkpoints for name, copy in copier.copies.items()},
-        tails={name: one.snapshot.tail for name, one in plan.copies.items()},
+        tails={name: planned.snapshot.tail for name, planned in plan.copies.items()},
         caveat=plan.caveat,
         lacks=texts_of(problems),
         short_logs=tuple(copier.short_logs),
@@ -246,8 +246,8 @@ async def _size(client: Client, name: str) -> int:
         objects = await (await client.open_log(name)).objects.list()
     except (NotFound, Corrupt):
         return 0
-    segments = sum(one.bytes for one in manifest.pages) + sum(s.bytes for s in manifest.segments)
-    return segments + sum(one.size for one in objects)
+    segments = sum(page.bytes for page in manifest.pages) + sum(s.bytes for s in manifest.segments)
+    return segments + sum(obj.size for obj in objects)
 
 
 class _Copier:

@@ -64,7 +64,7 @@ async def find_cut(env: Environment, before: Values, first: Mapping[str, CopyPla
             return Cut({name: plan.end for name, plan in first.items()}, after)
     _check_possible(env, before)
     cut = await _ask_coordinator(env, records, before)
-    if cut.ends.keys() != {one.log for one in all_of(before, codec.PCHANNELS)}:
+    if cut.ends.keys() != {record.log for record in all_of(before, codec.PCHANNELS)}:
         raise NoCut("logs were being added")
     return cut
 
@@ -121,9 +121,9 @@ async def _ask_coordinator(env: Environment, records: StreamRecords, before: Val
         raise NoCut("users, permissions or logs were being changed")
     values = as_at_cut(later, done.earlier)
     pchannels = all_of(values, codec.PCHANNELS)
-    if any(one.name not in done.ends for one in pchannels):
+    if any(pchannel.name not in done.ends for pchannel in pchannels):
         raise NoCut("logs were being added")
-    return Cut({one.log: done.ends[one.name] for one in pchannels}, values)
+    return Cut({pchannel.log: done.ends[pchannel.name] for pchannel in pchannels}, values)
 
 
 class _Request:
@@ -137,7 +137,7 @@ class _Request:
     async def begin(self) -> CutRecord:
         """Ask for the ends. The request of a backup that seems to be dead is overwritten."""
         await wait_for_cut(
-            self._records, self._runtime, lambda one: one.state is CutState.IDLE, TURN_MS
+            self._records, self._runtime, lambda record: record.state is CutState.IDLE, TURN_MS
         )
         wanted = CutRecord(state=CutState.WANTED, token=self._token)
         try:
@@ -167,7 +167,9 @@ class _Request:
                 )
 
     async def _answer_to(self, asked: CutRecord) -> CutRecord:
-        seen = await wait_for_cut(self._records, self._runtime, lambda one: one != asked, ANSWER_MS)
+        seen = await wait_for_cut(
+            self._records, self._runtime, lambda record: record != asked, ANSWER_MS
+        )
         if seen.record is None or not self._is_mine(seen.record):
             raise NoCut("another backup was running")
         if seen.record == asked:

@@ -113,7 +113,7 @@ def _checked(checker: Checker, part: Buffer) -> Buffer:
 def active_channels(source: Source) -> dict[str, VchannelRecord]:
     """Return the records of the topics and partitions in a backup, by name."""
     found = all_of(source.index.backup.records, codec.VCHANNELS)
-    return {one.name: one for one in found if one.state is Life.ACTIVE}
+    return {record.name: record for record in found if record.state is Life.ACTIVE}
 
 
 def partitions_in(
@@ -122,14 +122,14 @@ def partitions_in(
     """Return the records of a topic's partitions. Raises: NotFound, InvalidRequest."""
     topic = channels.get(name)
     if topic is None:
-        topics = sorted(one.name for one in channels.values() if not one.topic)
+        topics = sorted(channel.name for channel in channels.values() if not channel.topic)
         raise NotFound(f"{where} has no channel {name!r}{listing(topics)}")
     if topic.topic:
         raise InvalidRequest(f"{name!r} is a partition: restore its channel {topic.topic!r}")
     names = [partition_name(name, at) for at in range(topic.partitions)]
     if not channels.keys() >= set(names):
         raise NotFound(f"channel {name!r} was being changed during {where}")
-    return [channels[one] for one in names]
+    return [channels[partition] for partition in names]
 
 
 class LogRange(NamedTuple):
@@ -176,13 +176,15 @@ class BackedUpService:
         """Return the broadcasts that were under way."""
         records = self.contents.records
         numbers = (one_of(records, codec.COUNTERS) or Counters()).unfinished
-        return [found for one in numbers if (found := one_of(records, codec.broadcast(one)))]
+        return [found for number in numbers if (found := one_of(records, codec.broadcast(number)))]
 
     async def history(self, pchannel: str) -> History:
         """Return the forks of a pchannel's copy. Raises: Corrupt."""
         log = await self._log(pchannel)
         names = sorted(name for name in log.objects if name.startswith(forks.PREFIX))
-        return History(tuple([decode_fork(await log.read_object(one), where=one) for one in names]))
+        return History(
+            tuple([decode_fork(await log.read_object(name), where=name) for name in names])
+        )
 
     async def homes(self) -> tuple[list[Fold], list[WoodpeckerError]]:
         """Return the folds of the logs with groups and transactions, and an error for each lost one."""
@@ -203,22 +205,22 @@ class BackedUpService:
         """
         fold = await self.fold(pchannel)
 
-        async def load(vcid: int, one: Slice) -> tuple[int, SliceReader, Buffer | None]:
-            stored = fold.archive_objects[one.token]
+        async def load(vcid: int, slice_: Slice) -> tuple[int, SliceReader, Buffer | None]:
+            stored = fold.archive_objects[slice_.token]
             log, name = await self._log(stored.stored_in or pchannel), name_of(stored)
 
             async def read(start: int, length: int) -> Buffer:
-                return await log.read_object(name, one.at + start, length)
+                return await log.read_object(name, slice_.at + start, length)
 
             where = f"the copy of log {log.name!r}, object {name}"
-            reader = SliceReader(one, kept_in(fold, vcid), read, where)
-            is_large = one.size_bytes > LARGE_SLICE_BYTES
+            reader = SliceReader(slice_, kept_in(fold, vcid), read, where)
+            is_large = slice_.size_bytes > LARGE_SLICE_BYTES
             return vcid, reader, None if is_large else await reader.whole()
 
         loads = (
-            PrefetchLoad(size_bytes=one.size_bytes, start=partial(load, vcid, one))
+            PrefetchLoad(size_bytes=slice_.size_bytes, start=partial(load, vcid, slice_))
             for vcid in vcids
-            for one in fold.archives.of(vcid).slices
+            for slice_ in fold.archives.of(vcid).slices
         )
         most = {"max_loads": SLICES_AT_ONCE, "max_bytes": SLICES_AHEAD_BYTES}
         async with closing(in_order(self._runtime, loads, **most)) as loaded:
@@ -277,7 +279,9 @@ class Rest:
         """Number the messages from before offsets were counted, backwards from there [C34]."""
         fold = self._fold
         if self.begin < fold.counted_from:
-            ends = {v: one.next for v, one in fold.first_counted(0).items() if v in self.offsets}
+            ends = {
+                v: offsets.next for v, offsets in fold.first_counted(0).items() if v in self.offsets
+            }
             older = BackwardCount(self.begin, fold.counted_from, ends)
             async with aclosing(self._batches(fold.counted_from)) as batches:
                 async for batch in batches:

@@ -146,7 +146,7 @@ async def _running(
         source=origin.source,
         now_ms=origin.started_ms,
     )
-    (running,) = (one for one in (await place.change(begin)).running if one.token == token)
+    (running,) = (run for run in (await place.change(begin)).running if run.token == token)
     uploads = Uploads(place, running.name)
     renewing = place.runtime.spawn(_keep_renewing(place, running.name), "heartbeat of a backup")
     try:

@@ -173,7 +173,7 @@ def parse_index(data: bytes, where: str) -> Index:
             short_logs=tuple(document.get("short_logs", ())),
             is_checked=bool(document.get("is_checked")),
         )
-        recipes = {name: Chunk(*one) for name, one in document.get("recipes", {}).items()}
+        recipes = {name: Chunk(*fields) for name, fields in document.get("recipes", {}).items()}
         origin = Origin(**document.get("origin", {}))
         return Index(
             backup=backup,

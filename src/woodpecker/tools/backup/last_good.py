@@ -25,13 +25,15 @@ async def withdraw_unusable(
     """
     env = client.environment
     store_id = await store_id_in(env.catalog.store)
-    own = [one for one in (await place.newest()).catalog.finished if one.store_id == store_id]
+    own = [
+        backup for backup in (await place.newest()).catalog.finished if backup.store_id == store_id
+    ]
     damaged = names | await place.damaged(own)
-    started = {one.started_ms for one in own if one.name in damaged}
-    started.update(one.started_ms for one in removed if one.store_id == store_id)
+    started = {backup.started_ms for backup in own if backup.name in damaged}
+    started.update(backup.started_ms for backup in removed if backup.store_id == store_id)
     if not started:
         return False
-    good = newest_usable((one for one in own if one.source == env.url), damaged)
+    good = newest_usable((backup for backup in own if backup.source == env.url), damaged)
     instead = LastBackup(started_ms=0 if good is None else good.started_ms)
     await withdraw_backup(env.catalog.store, env.runtime, started, instead)
     return True

@@ -60,7 +60,7 @@ async def refuse_store_inside(store: str, place: str) -> None:
     if as_url(store).startswith(("wp:", "memory:")):
         return
     inner, outer = [await _resolved(parse_store_url(as_url(url))) for url in (store, place)]
-    around = [store_address(one, os.environ) for one in _with_parents(inner)]
+    around = [store_address(parent, os.environ) for parent in _with_parents(inner)]
     if store_address(outer, os.environ) in around:
         raise InvalidRequest(
             f"the store {inner.url} would lie among the backups in {outer.url}: choose another --store"
@@ -148,4 +148,7 @@ async def _resolved(settings: StoreSettings) -> StoreSettings:
 
 def _with_parents(settings: StoreSettings) -> list[StoreSettings]:
     path = PurePosixPath(settings.path)
-    return [replace(settings, path=str(one) if one.parts else "") for one in (path, *path.parents)]
+    return [
+        replace(settings, path=str(ancestor) if ancestor.parts else "")
+        for ancestor in (path, *path.parents)
+    ]

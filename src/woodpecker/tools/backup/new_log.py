@@ -74,11 +74,11 @@ async def new_log(env: Environment, wanted: RestoredLog, mode: str, seq: int) ->
 
 async def _reserve(env: Environment, records: StreamRecords, wanted: RestoredLog, mode: str) -> str:
     """Remove what killed restores have left, and take the first free name."""
-    known = {name: one.record for name, one in (await records.all(RESTORED_LOGS)).items()}
-    for name, one in known.items():
-        is_dead = adoption.is_superseded(one, wanted.channel, wanted.started_ms)
-        if is_dead or one.stage is Stage.ABANDONED:
-            known[name] = await _abandon(env, records, name, one)
+    known = {name: log.record for name, log in (await records.all(RESTORED_LOGS)).items()}
+    for name, log in known.items():
+        is_dead = adoption.is_superseded(log, wanted.channel, wanted.started_ms)
+        if is_dead or log.stage is Stage.ABANDONED:
+            known[name] = await _abandon(env, records, name, log)
     for name in restored_names(mode):
         cleared = known.get(name)
         if cleared is not None and cleared.stage is not Stage.ABANDONED:
@@ -108,13 +108,13 @@ async def _abandon(
     return stored.record
 
 
-async def stored_digest(runtime: Runtime, log: Log, one: LogObject) -> str:
+async def stored_digest(runtime: Runtime, log: Log, obj: LogObject) -> str:
     """Read an object of a log part by part, and return its digest."""
 
     async def read(start: int, length: int) -> Buffer:
-        return await log.objects.read(one.name, start=start, length=length, storage=one.storage)
+        return await log.objects.read(obj.name, start=start, length=length, storage=obj.storage)
 
-    return await digest_of_parts(in_parts(runtime, read, one.size))
+    return await digest_of_parts(in_parts(runtime, read, obj.size))
 
 
 class ArchiveWriter:
@@ -135,9 +135,9 @@ class ArchiveWriter:
         self._writers: dict[int, SliceWriter] = {}
         self._unfinished_bytes = 0
 
-    async def add_slice(self, vcid: int, one: Slice, data: Buffer) -> None:
+    async def add_slice(self, vcid: int, slice_: Slice, data: Buffer) -> None:
         """Add a slice unchanged."""
-        self.slices[vcid].append(self._object.add_copy(vcid, one, data))
+        self.slices[vcid].append(self._object.add_copy(vcid, slice_, data))
         if self._object.size_bytes >= SETTINGS.archive_object_bytes:
             await self.flush()
 

@@ -163,7 +163,7 @@ class BackupRepository:
             return self._rebuilt
         _log.warning("%s; the backups are found by their indexes instead", damage)
         older, sizes = await self._newest_readable(), await self.chunk_sizes()
-        known = {one.name: one for one in older.finished}
+        known = {backup.name: backup for backup in older.finished}
         finished = []
         for name in sorted(sizes, key=rules.number_of):
             if name in known:
@@ -210,7 +210,9 @@ class BackupRepository:
         )
         # It may have been killed before all was stored, or a pruning may have begun to delete it.
         needs = await self.needs_of(found)
-        if needs.errors or any(one.number not in sizes.get(one.backup, ()) for one in needs.chunks):
+        if needs.errors or any(
+            needed.number not in sizes.get(needed.backup, ()) for needed in needs.chunks
+        ):
             return replace(found, lacks=(*found.lacks, "some of its objects are not in the place"))
         return found
 
@@ -253,12 +255,12 @@ class BackupRepository:
         """
         finished = (await self.newest()).catalog.finished
         if name is not None:
-            if matching := [one for one in finished if one.name == name]:
+            if matching := [backup for backup in finished if backup.name == name]:
                 return matching[0]
             raise NotFound(f"{self.url} holds no finished backup {name!r}: {_LISTS}")
         if not finished:
             raise NotFound(f"{self.url} holds no finished backup")
-        if len({one.store for one in finished}) > 1:
+        if len({backup.store for backup in finished}) > 1:
             newest = rules.newest_usable(finished, await self.damaged(finished))
             if newest is None or not await continues_all(self, newest, finished):
                 raise InvalidRequest(
@@ -301,7 +303,7 @@ class BackupRepository:
         return {
             backup.name
             for backup in (backups if marks else ())
-            if any(one[:2] in marks for one in (await self.needs_of(backup)).chunks)
+            if any(chunk[:2] in marks for chunk in (await self.needs_of(backup)).chunks)
         }
 
     async def chunk_sizes(self) -> dict[str, dict[int, int]]:
@@ -364,7 +366,7 @@ class BackupRepository:
 
         A large chunk comes in parts, and is verified before its last one. Raises: as ``read``.
         """
-        for are_large, run in groupby(chunks, lambda one: is_large(one.size)):
+        for are_large, run in groupby(chunks, lambda chunk: is_large(chunk.size)):
             read = self._read_large if are_large else self._read_small
             async with closing(read(list(run))) as parts:
                 async for part in parts:

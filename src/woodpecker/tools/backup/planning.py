@@ -96,7 +96,7 @@ class Plan:
 
     def partition_counts(self) -> dict[str, int]:
         """Return how many partitions each channel has at the cut."""
-        return {one.name: one.partitions for one in all_of(self._values, codec.VCHANNELS)}
+        return {record.name: record.partitions for record in all_of(self._values, codec.VCHANNELS)}
 
     async def choose(self, stack: AsyncExitStack) -> None:
         """Hold the logs until ``stack`` ends, and choose their ends at a cut if there can be one."""
@@ -119,7 +119,9 @@ class Plan:
     async def _look(self, stack: AsyncExitStack) -> None:
         """Read the records, hold the logs that they name, and only then read the tails [L33]."""
         self._values = await read_values(self._stored, {})
-        self.pchannels = {one.log: one.name for one in all_of(self._values, codec.PCHANNELS)}
+        self.pchannels = {
+            record.log: record.name for record in all_of(self._values, codec.PCHANNELS)
+        }
         await self._for_each(partial(self._hold, stack), self.pchannels.keys() - self._held.keys())
         # A log that the service creates after the cut must not be copied as if it were a plain one.
         listed = await _logs_to_copy(self._client, self._stored, self.pchannels)
@@ -199,7 +201,7 @@ class Plan:
             # If this fails, the next garbage collection does it.
             with suppress(WoodpeckerError):
                 found = (await self._env.catalog.load(name)).manifest
-                if found is not None and any(one.log_id == log.log_id for one in found.graves):
+                if found is not None and any(grave.log_id == log.log_id for grave in found.graves):
                     await finish_deletions(self._env, name)
 
     async def later(self, log: Log) -> CopyPlan | None:
@@ -267,7 +269,7 @@ async def _check_metadata(env: Environment, known: Container[str]) -> None:
             _log.warning("a log's note cannot be compared with the metadata: %s", error)
 
     named = await name_notes(env, NAMES)
-    await in_pool(check, [key for one, key in named.items() if one not in known], TAILS_AT_ONCE)
+    await in_pool(check, [key for name, key in named.items() if name not in known], TAILS_AT_ONCE)
 
 
 async def _logs_to_copy(client: Client, records: StreamRecords, used: Container[str]) -> list[str]:

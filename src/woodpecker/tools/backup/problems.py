@@ -38,7 +38,7 @@ class Losses:
     def check_whole(self, backup: Backup, log: str) -> None:
         """Do the same if the backup says that it has only a part of a log."""
         if log in backup.short_logs:
-            problems = [Corrupt(one, where=log) for one in backup.lacks]
+            problems = [Corrupt(problem, where=log) for problem in backup.lacks]
             self.note(f"the backup has only a part of log {log!r}", problems)
 
     def check_moment(self, backup: Backup) -> None:

@@ -35,14 +35,14 @@ async def read_values(records: StreamRecords, earlier: Values) -> dict[str, byte
     channels = await stored_channels(records, wanted)
     if channels is None:
         return found | await _listed(store, table.prefix)
-    return found | {table.key(name).path: encoded(one) for name, one in channels.items()}
+    return found | {table.key(name).path: encoded(channel) for name, channel in channels.items()}
 
 
 def _children_of(layout: LayoutRecord) -> dict[str, bytes]:
     """Return the first record of each child, which the coordinator may not have written yet [C217]."""
     holders = holders_of(layout)
     children = (child_record(holders, split) for split in layout.splits)
-    return {codec.PCHANNELS.key(one.name).path: encoded(one) for one in children}
+    return {codec.PCHANNELS.key(record.name).path: encoded(record) for record in children}
 
 
 async def _listed(store: MetadataStore, prefix: str, *, skipped: str = "") -> dict[str, bytes]:

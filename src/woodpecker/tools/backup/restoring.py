@@ -99,7 +99,9 @@ async def restore_all(
     records = StreamRecords(env.catalog.store, env.runtime)
     mark = (await records.load(codec.RESTORE)).record
     if mark is not None and mark.backup == identity and not mark.is_finished:
-        problems: list[WoodpeckerError] = [Corrupt(one, where=source.where) for one in mark.lacks]
+        problems: list[WoodpeckerError] = [
+            Corrupt(problem, where=source.where) for problem in mark.lacks
+        ]
     else:
         await _refuse_used(client)
         await records.change(codec.RESTORE, lambda _: RestoreRecord(is_finished=False))
@@ -137,7 +139,9 @@ async def _restore(
     """Restore what the backup has, and return what it lacks."""
     env, backup, logs = client.environment, source.index.backup, dict[str, Log]()
     ages = AgeLimits(env.runtime.now_us(), keeps_expired=choices.keeps_expired)
-    problems: list[WoodpeckerError] = [Corrupt(one, where=source.where) for one in backup.faults]
+    problems: list[WoodpeckerError] = [
+        Corrupt(fault, where=source.where) for fault in backup.faults
+    ]
     for name in backup.logs:
         try:
             report = await restore_log(env, source, name, name, ages, meter)
@@ -166,9 +170,9 @@ def restored_options(
 ) -> Options:
     """Return the options that a log with these segments gets [C247]."""
     spans = [
-        (one.first_timestamp_us, one.last_timestamp_us)
-        for one in segments
-        if one.end is not None and one.end.seq > one.base_seq
+        (segment.first_timestamp_us, segment.last_timestamp_us)
+        for segment in segments
+        if segment.end is not None and segment.end.seq > segment.base_seq
     ]
     is_removed = ages.removes("log", name, options.retention_age_s, spans)
     return replace(options, retention_age_s=None) if is_removed else options
@@ -183,7 +187,7 @@ def warn_of_retention(ages: AgeLimits) -> None:
             kind, name, kind, name, age_s,
         )  # fmt: skip
     if ages.expiring:
-        names = ", ".join(" ".join(one) for one in ages.expiring[:MOST_SHOWN])
+        names = ", ".join(" ".join(pair) for pair in ages.expiring[:MOST_SHOWN])
         more = len(ages.expiring) - MOST_SHOWN
         _log.warning(
             "retention will remove the oldest messages of %s%s, which have passed the age limit. "

@@ -70,7 +70,7 @@ async def restore_service(
             log = logs[record.log] = await create_continuation(env, record.log, like, fold.next_seq)
             ref = await put_first_checkpoint(records, log, env.runtime, fold, env.runtime.token())
             checkpoints[record.log] = (ref,)
-            names = ", ".join(one.name for one in fold.vchannels.values()) or "none"
+            names = ", ".join(vchannel.name for vchannel in fold.vchannels.values()) or "none"
             text = f"without log {record.log!r}, its groups are lost and these partitions are empty: {names}"
             problems.append(Corrupt(text, where=record.log))
     term = _next_term(backup.records, env.runtime.now_us())
@@ -96,7 +96,7 @@ async def restore_service(
     if not (backup.is_checked or problems):
         problems += await _check_archives(client, backup, copied)
     pinned = {record.log for record in pchannels if record.mode}
-    await _do_without_journals(client, [one.log for one in copied], pinned)
+    await _do_without_journals(client, [copy.log for copy in copied], pinned)
     # The new term alone is above every leader epoch that Kafka's clients know.
     channels = {
         codec.VCHANNELS.key(name).path: encoded(replace(record, epoch=0))
@@ -123,19 +123,23 @@ def _name_users(rules: Rules) -> None:
 def _fold_instead(backup: Backup, lost: PchannelRecord, now_us: int) -> Fold:
     """Return a fold in which the partitions of a lost log exist, and are empty."""
     layout, name = layout_of(backup.records), lost.name
-    splits = [one for one in layout.splits if name in (one.cession.parent, one.cession.child)]
+    splits = [
+        split for split in layout.splits if name in (split.cession.parent, split.cession.child)
+    ]
     fold = empty_fold(
         # Its children must find that what they inherit is gone.
-        seq=max([backup.tails.get(lost.log, 0), *(one.seq for one in splits)]) + 1,
+        seq=max([backup.tails.get(lost.log, 0), *(split.seq for split in splits)]) + 1,
         tick=now_us,
         term=lost.term,
         level=(one_of(backup.records, codec.FEATURES) or Features()).level,
     )
-    fold.parent = next((one.cession.parent for one in splits if one.cession.child == name), "")
+    fold.parent = next(
+        (split.cession.parent for split in splits if split.cession.child == name), ""
+    )
     holders = holders_of(layout)
-    for one in all_of(backup.records, codec.VCHANNELS):
-        if one.state is Life.ACTIVE and holders.of(one.pchannel, one.vcid) == name:
-            add_empty(fold, one.vcid, one.name, one.retention_age_s)
+    for record in all_of(backup.records, codec.VCHANNELS):
+        if record.state is Life.ACTIVE and holders.of(record.pchannel, record.vcid) == name:
+            add_empty(fold, record.vcid, record.name, record.retention_age_s)
     return fold
 
 
@@ -143,7 +147,7 @@ async def _manifest_like(
     env: Environment, lost: PchannelRecord, others: Sequence[PchannelRecord], logs: Container[str]
 ) -> Manifest:
     """Return a manifest with the options for the log that replaces a lost one."""
-    for other in sorted(others, key=lambda one: one.mode != lost.mode):
+    for other in sorted(others, key=lambda record: record.mode != lost.mode):
         if other.log in logs:
             return await env.catalog.read(other.log)
     options = make_options(Options(mode=env.adapters.default_kind), {"timestamps": "exact"})
@@ -157,10 +161,10 @@ async def _check_archives(
     env, layout, problems = client.environment, layout_of(backup.records), list[WoodpeckerError]()
     records, holders = StreamRecords(env.catalog.store, env.runtime), holders_of(layout)
     verifiers = {
-        one.pchannel: ArchiveVerifier(
-            await open_lineage(client, layout, one.pchannel, one.log), records, env.runtime
+        copy.pchannel: ArchiveVerifier(
+            await open_lineage(client, layout, copy.pchannel, copy.log), records, env.runtime
         )
-        for one in copied
+        for copy in copied
     }
     for channel in all_of(backup.records, codec.VCHANNELS):
         verifier = verifiers.get(holders.of(channel.pchannel, channel.vcid))
@@ -211,8 +215,8 @@ def _next_term(values: Values, now_us: int) -> int:
     terms = {record.name: record.term for record in all_of(values, codec.PCHANNELS)}
     holders = holders_of(layout_of(values))
     epochs = [
-        one.epoch + terms.get(holders.of(one.pchannel, one.vcid), 0)
-        for one in all_of(values, codec.VCHANNELS)
+        record.epoch + terms.get(holders.of(record.pchannel, record.vcid), 0)
+        for record in all_of(values, codec.VCHANNELS)
     ]
     if coordinator := one_of(values, codec.COORDINATOR):
         epochs.append(coordinator.epoch)

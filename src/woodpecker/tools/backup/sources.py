@@ -210,7 +210,7 @@ async def open_backup(place: BackupRepository, chosen: Finished) -> PlaceSource:
 
 
 async def _check_kept(place: BackupRepository, chosen: Finished) -> None:
-    if all(one.name != chosen.name for one in (await place.newest()).catalog.finished):
+    if all(backup.name != chosen.name for backup in (await place.newest()).catalog.finished):
         raise NotFound(
             f"a pruning has removed backup {chosen.name} from {place.url} during this restore: "
             "restore another backup"

@@ -102,7 +102,9 @@ class StoredLog:
             (start, min(READ_BYTES, blocks.size_bytes - start))
             for start in range(at, blocks.size_bytes, READ_BYTES)
         )
-        loads = (PrefetchLoad(size_bytes=one[1], start=partial(blocks.read, *one)) for one in sizes)
+        loads = (
+            PrefetchLoad(size_bytes=span[1], start=partial(blocks.read, *span)) for span in sizes
+        )
         most = {"max_loads": READS_AT_ONCE, "max_bytes": READS_AT_ONCE * READ_BYTES}
         async with closing(in_order(self._runtime, loads, **most)) as loaded:
             stream, left = ByteStream(loaded), blocks.size_bytes - at

@@ -55,7 +55,7 @@ async def continued_by_new(
 
     async def was_deleted(log: Manifest) -> bool:
         found = (await env.catalog.load(log.name)).manifest
-        return found is not None and any(one.log_id == log.log_id for one in found.graves)
+        return found is not None and any(grave.log_id == log.log_id for grave in found.graves)
 
     names = set(base[1].continues or ()) if base else set()
     for other in reversed(others):
@@ -69,7 +69,7 @@ async def continued_by_new(
             is_restored = mark is not None and mark.backup == index.digest and not mark.lacks
             if is_restored or await _has_all(place, recipes, index, was_deleted):
                 names.update((other.name, *(index.continues or ())))
-    return tuple(one.name for one in others if one.name in names)
+    return tuple(backup.name for backup in others if backup.name in names)
 
 
 def _may_take_over(base_name: str, base: Index, other_name: str, other: Index) -> bool:
@@ -82,11 +82,11 @@ def _may_take_over(base_name: str, base: Index, other_name: str, other: Index) -
 async def continues_all(place: Reader, chosen: Finished, finished: Sequence[Finished]) -> bool:
     """Return whether a backup continues all other stores in its place."""
     others = last_of_other_stores(finished, chosen.store)
-    first = next(one for one in finished if one.store == chosen.store)
+    first = next(backup for backup in finished if backup.store == chosen.store)
     try:
         index = await place.index(chosen)
         if index.continues is not None:
-            return all(one.name in index.continues for one in others)
+            return all(backup.name in index.continues for backup in others)
         for other in others:
             is_earlier = number_of(other.name) < number_of(first.name)
             if not (is_earlier and await _has_all(place, index.recipes, await place.index(other))):
@@ -117,7 +117,7 @@ async def outline_of(place: Reader, recipe: Chunk) -> Outline:
     pages = (records.decode_page(f.payload) for f in frames if f.kind.encode() == form.SEGMENT)
     return Outline(
         records.decode_manifest(frames[-1].payload[form.DIGEST_BYTES :]),
-        [one for page in pages for one in page if isinstance(one, Segment)],
+        [part for page in pages for part in page if isinstance(part, Segment)],
     )
 
 
@@ -129,9 +129,9 @@ def _extends(new: Outline, old: Outline) -> bool:
         return new.tail.log_id == old.tail.log_id or not old.tail.next_seq
     last = old.segments[-1]
     return any(
-        (one.id, one.opened_at_ms, one.first_timestamp_us)
+        (segment.id, segment.opened_at_ms, segment.first_timestamp_us)
         == (last.id, last.opened_at_ms, last.first_timestamp_us)
-        and one.end is not None
-        and one.end.seq >= old.tail.next_seq
-        for one in new.segments
+        and segment.end is not None
+        and segment.end.seq >= old.tail.next_seq
+        for segment in new.segments
     )

@@ -89,20 +89,27 @@ async def verify(
     newest = await place.newest()
     damage = []
     for chunk, error in sorted(errors.items()):
-        hit = [one for position, one in enumerate(backups) if users[chunk] >> position & 1]
-        if names := tuple(one.name for one in hit if one in newest.catalog.finished):
+        hit = [
+            finished for position, finished in enumerate(backups) if users[chunk] >> position & 1
+        ]
+        if names := tuple(finished.name for finished in hit if finished in newest.catalog.finished):
             damage.append(Damage(object=place.where(chunk), problem=str(error), backups=names))
     if newest.damage is not None:
         damage.append(Damage(object=newest.damage.where, problem=str(newest.damage), backups=()))
-    listed, marks = [one for one in backups if one in newest.catalog.finished], await place.marks()
+    listed, marks = (
+        [finished for finished in backups if finished in newest.catalog.finished],
+        await place.marks(),
+    )
     return Verified(
-        backups=tuple(one.name for one in listed),
+        backups=tuple(finished.name for finished in listed),
         objects=len(users),
         bytes=sum(chunk.size for chunk in users),
         damage=tuple(damage),
-        incomplete=tuple(one.name for one in listed if one.is_incomplete),
+        incomplete=tuple(finished.name for finished in listed if finished.is_incomplete),
         recovered=tuple(
-            form.mark_key(one) for one in users if one[:2] in marks and one not in errors
+            form.mark_key(needed)
+            for needed in users
+            if needed[:2] in marks and needed not in errors
         ),
     )
 
@@ -111,13 +118,13 @@ async def mark_damage(place: BackupRepository, verified: Verified) -> None:
     """Store what a verification has found, for the verdicts and so that no backup shares damage."""
     await _mark(place, verified.damage)
     await place.objects.delete(verified.recovered)
-    if any(not one.backups for one in verified.damage):
+    if any(not damaged.backups for damaged in verified.damage):
         await place.change(lambda same: same)
 
 
 async def _mark(place: BackupRepository, damage: Iterable[Damage]) -> None:
-    for one in damage:
-        _, is_chunk, name = one.object.partition(f"{place.url}/{form.DATA}")
+    for damaged in damage:
+        _, is_chunk, name = damaged.object.partition(f"{place.url}/{form.DATA}")
         if is_chunk:
             await ensure_object(place.objects, place.runtime, form.DAMAGED + name, b"")
 
@@ -140,7 +147,7 @@ async def _read_all(
 
     if meter is not None:
         meter.expect(sum(chunk.size for chunk in chunks))
-    loads = (PrefetchLoad(size_bytes=one.size, start=partial(check, one)) for one in chunks)
+    loads = (PrefetchLoad(size_bytes=chunk.size, start=partial(check, chunk)) for chunk in chunks)
     sizes = in_order(place.runtime, loads, max_loads=CHUNKS_AT_ONCE, max_bytes=CHUNKS_AHEAD_BYTES)
     async with closing(sizes):
         async for size in sizes:
@@ -203,7 +210,7 @@ async def _replaced(
 ) -> tuple[list[str], list[Damage]]:
     """Name the backups that newer ones replace, and return the damage found in those [C243]."""
     finished = (await place.newest()).catalog.finished
-    catalog = Catalog(finished=tuple(one for one in finished if one.name not in leaving))
+    catalog = Catalog(finished=tuple(other for other in finished if other.name not in leaving))
     damaged = await place.damaged(catalog.finished)
     if not rules.beyond(catalog, keep, damaged):
         return [], []
@@ -211,12 +218,14 @@ async def _replaced(
     for backup in catalog.finished:
         # Backups have most chunks in common, and a large log has hundreds of thousands.
         found = await place.needs_of(backup)
-        chunks = {shared.setdefault(one, one) for one in found.chunks}
+        chunks = {shared.setdefault(chunk, chunk) for chunk in found.chunks}
         needs[backup] = Needs(chunks=chunks, errors=found.errors)
-    errors = {chunk: error for one in needs.values() for chunk, error in one.errors.items()}
+    errors = {chunk: error for needed in needs.values() for chunk, error in needed.errors.items()}
     read: set[Chunk] = set()
     while True:
-        damaged.update(one.name for one in needs if not needs[one].chunks.isdisjoint(errors))
+        damaged.update(
+            listed.name for listed in needs if not needs[listed].chunks.isdisjoint(errors)
+        )
         removed, unread = rules.beyond(catalog, keep, damaged), set[Chunk]()
         for old, kept in removed.items():
             if rules.verdict_of(old, damaged).rank:
@@ -230,9 +239,9 @@ async def _replaced(
     damage = [
         Damage(object=place.where(chunk), problem=str(error), backups=names)
         for chunk, error in sorted(errors.items())
-        if (names := tuple(sorted(one.name for one in staying if chunk in needs[one].chunks)))
+        if (names := tuple(sorted(other.name for other in staying if chunk in needs[other].chunks)))
     ]
-    return [one.name for one in removed], damage
+    return [gone.name for gone in removed], damage
 
 
 async def _needed(

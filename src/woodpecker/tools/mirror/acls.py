@@ -88,7 +88,7 @@ class AclCopier:
         # No grant is sent before the denials that limit it are stored.
         failed = await self._create(chosen.denials)
         await self._create(
-            [one for one in chosen.grants if not any(limits(each, one) for each in failed)]
+            [grant for grant in chosen.grants if not any(limits(acl, grant) for acl in failed)]
         )
         return {
             name: f"--acls: its messages are not copied without `{acl}`, which cannot be stored: {why}"
@@ -104,12 +104,16 @@ class AclCopier:
 
     async def _promoted_and_mirrored(self) -> tuple[list[str], list[str]]:
         topics = await self.link.mirrors.topics()
-        ordinary = [one for one in topics if not source_of(one.attributes)]
+        ordinary = [topic for topic in topics if not source_of(topic.attributes)]
         states = zip(ordinary, await self.link.mirrors.describe(ordinary), strict=True)
         return (
             # A topic whose revert was interrupted may be promoted again.
-            [one.name for one, state in states if state.promoted_at >= 0 or state.is_mirrored],
-            [one.name for one in topics if source_of(one.attributes)],
+            [
+                channel.name
+                for channel, state in states
+                if state.promoted_at >= 0 or state.is_mirrored
+            ],
+            [topic.name for topic in topics if source_of(topic.attributes)],
         )
 
     async def _create(self, acls: Sequence[Acl]) -> dict[Acl, str]:
@@ -173,11 +177,11 @@ async def _acls_of(cluster: Router, name: str) -> list[AclCreation]:
             resource_type=resource.resource_type,
             resource_name=resource.resource_name,
             resource_pattern_type=resource.pattern_type,
-            principal=one.principal,
-            host=one.host,
-            operation=one.operation,
-            permission_type=one.permission_type,
+            principal=acl.principal,
+            host=acl.host,
+            operation=acl.operation,
+            permission_type=acl.permission_type,
         )
         for resource in answer.resources
-        for one in resource.acls
+        for acl in resource.acls
     ]

@@ -188,7 +188,7 @@ def _login_of(settings: dict[str, str]) -> Login | TokenLogin:
             )
             for role in ("login", "client")
         ]
-        is_msk = mechanism == MSK_IAM or any(one in MSK_HANDLERS for one in handlers)
+        is_msk = mechanism == MSK_IAM or any(handler in MSK_HANDLERS for handler in handlers)
         return _msk_login(settings) if is_msk else _oauth_login(settings)
     user = _take(settings, "sasl.username", "username" + IN_JAAS)
     password = _take(settings, "sasl.password", "password" + IN_JAAS)
@@ -268,9 +268,14 @@ def _is_endpoint(url: str) -> bool:
 def _extensions(settings: dict[str, str]) -> dict[str, str]:
     listed = filter(str.strip, _take(settings, "sasl.oauthbearer.extensions").split(","))
     found = {
-        name.strip(): value.strip() for name, _, value in (one.partition("=") for one in listed)
+        name.strip(): value.strip()
+        for name, _, value in (setting.partition("=") for setting in listed)
     }
-    for key in [one for one in settings if one.startswith("extension_") and one.endswith(IN_JAAS)]:
+    for key in [
+        setting
+        for setting in settings
+        if setting.startswith("extension_") and setting.endswith(IN_JAAS)
+    ]:
         found[key.removeprefix("extension_").removesuffix(IN_JAAS)] = settings.pop(key)
     for name, value in found.items():
         # This is the grammar of RFC 7628, in which "auth" holds the token.

@@ -132,9 +132,14 @@ class Copier:
             partitions=len(positions),
             groups=self._groups.count,
             copied_bytes=self._pipeline.copied_bytes,
-            lag=sum(max(0, one.end - max(one.copied, one.start)) for one in positions),
+            lag=sum(
+                max(0, position.end - max(position.copied, position.start))
+                for position in positions
+            ),
             open_transactions=[
-                str(one.there) for one in positions if one.copied >= one.stable < one.end
+                str(position.there)
+                for position in positions
+                if position.copied >= position.stable < position.end
             ],
             promoted=sorted(self._promoted),
             stopped=self._stops.reasons,
@@ -183,7 +188,7 @@ class Copier:
 
     @property
     def _positions(self) -> list[Position]:
-        return [one for topic in self._topics.values() for one in topic.positions]
+        return [position for topic in self._topics.values() for position in topic.positions]
 
     def _allows_gaps(self, name: str) -> bool:
         return self._allow_gaps or name in self._gaps_in
@@ -224,7 +229,7 @@ class Copier:
 
     async def _survey(self) -> None:
         topics = await self._link.mirrors.topics()
-        here = {one.name: one for one in topics if one.name in self._selection}
+        here = {topic.name: topic for topic in topics if topic.name in self._selection}
         # This comes before the source is asked, which may be gone after a forced promotion.
         await self._notice_changes_here(here)
         if self._promoted and not self._topics and self._stops.is_settled:
@@ -282,7 +287,9 @@ class Copier:
         names.update(copies, self._topics, self._stops.names)
         names -= self._promoted | self._undecided
         await in_pool(
-            follow, sorted(one for one in names if not self._stops.is_paused(one)), AT_ONCE
+            follow,
+            sorted(candidate for candidate in names if not self._stops.is_paused(candidate)),
+            AT_ONCE,
         )
         waiting = {
             partition: position
@@ -293,8 +300,10 @@ class Copier:
         }
         self._needs_retry |= any(map(self._pipeline.is_leaving, self._positions))
         # Each leader is asked separately, so that one that is down holds up no other.
-        led = grouped(waiting, lambda one: one.leader).values()
-        await together(self._resume, [{one: waiting[one] for one in own} for own in led])
+        led = grouped(waiting, lambda partition: partition.leader).values()
+        await together(
+            self._resume, [{partition: waiting[partition] for partition in own} for own in led]
+        )
         for name in self._stops.names & self._topics.keys():
             if self._has_healed(name):
                 self._stops.heal(name)
@@ -304,7 +313,7 @@ class Copier:
         self, here: dict[str, Channel], there: dict[str, SourceTopic]
     ) -> dict[str, Channel]:
         """Leave out ordinary topics, and the mirrors that other copiers fill from other clusters."""
-        clusters = {one.id.rpartition("/")[0] for one in there.values()}
+        clusters = {topic.id.rpartition("/")[0] for topic in there.values()}
         return {
             name: topic
             for name, topic in here.items()
@@ -317,9 +326,11 @@ class Copier:
 
     def _has_healed(self, name: str) -> bool:
         positions = self._topics[name].positions
-        if self._stops.mentions(name, TOMBSTONES) and any(one.is_unchecked for one in positions):
+        if self._stops.mentions(name, TOMBSTONES) and any(
+            position.is_unchecked for position in positions
+        ):
             return False
-        return all(one.is_working for one in positions)
+        return all(position.is_working for position in positions)
 
     async def _follow(self, topic: SourceTopic | None, here: Channel | None) -> None:
         link, now_ms = self._link, self._link.runtime.monotonic_ms()
@@ -355,8 +366,10 @@ class Copier:
             position.watch = watch
         allows_gaps = self._allows_gaps(topic.name)
         positions += [
-            Position(there=one, here=own, topic_id=topic.id, watch=watch, allows_gaps=allows_gaps)
-            for one, own in list(pairs.items())[len(positions) :]
+            Position(
+                there=partition, here=own, topic_id=topic.id, watch=watch, allows_gaps=allows_gaps
+            )
+            for partition, own in list(pairs.items())[len(positions) :]
         ]
         self._topics[topic.name] = _Followed(
             settings, now_ms, watch, positions, awaits_offsets(here.attributes)
@@ -380,10 +393,12 @@ class Copier:
     async def _resume(self, waiting: dict[SourcePartition, Position]) -> None:
         """Compare the partitions of one leader, and add them to the pipeline."""
         link, began_ms = self._link, self._link.runtime.monotonic_ms()
-        topics = grouped(waiting, lambda one: one.topic)
+        topics = grouped(waiting, lambda partition: partition.topic)
         try:
             with contained():
-                compared = await link.compare({one: waiting[one].here for one in waiting})
+                compared = await link.compare(
+                    {partition: waiting[partition].here for partition in waiting}
+                )
         except WoodpeckerError as error:
             if len(topics) == 1:
                 self._on_error(next(iter(topics)), error)
@@ -391,7 +406,9 @@ class Copier:
                 waiting
             ):
                 # The error of one topic fails the whole comparison.
-                apart = [{one: waiting[one] for one in own} for own in topics.values()]
+                apart = [
+                    {partition: waiting[partition] for partition in own} for own in topics.values()
+                ]
                 await in_pool(self._resume, apart, AT_ONCE)
             else:
                 self._on_error("", Unavailable(str(error)))
@@ -446,7 +463,9 @@ class Copier:
         """Check one marked partition at a time, which bounds the memory [C281]."""
         while True:
             await self._link.runtime.sleep_ms(RETRY_MS)
-            for position in [one for one in self._positions if one.can_be_checked]:
+            for position in [
+                candidate for candidate in self._positions if candidate.can_be_checked
+            ]:
                 if position.can_be_checked and position in self._pipeline:
                     await self._check(position)
 
@@ -515,16 +534,22 @@ class Copier:
 
     async def _copy_groups(self) -> None:
         """Copy all groups, and let consumers without an offset start in new topics [C1102]."""
-        placed = [one for one in self._positions if one.first_end >= 0]
+        placed = [position for position in self._positions if position.first_end >= 0]
         # An offset is lowered to the copy's end, which must therefore have reached the start.
         awaiting = {
             name: topic.positions
             for name, topic in self._topics.items()
             if topic.awaits_offsets
-            and all(one.first_end >= 0 and one.copied >= one.start for one in topic.positions)
+            and all(
+                position.first_end >= 0 and position.copied >= position.start
+                for position in topic.positions
+            )
         }
         await self._groups.copy(
-            {(one.there.topic, one.there.number): (one.here, one.copied) for one in placed}
+            {
+                (position.there.topic, position.there.number): (position.here, position.copied)
+                for position in placed
+            }
         )
 
         async def release(name: str) -> None:
@@ -556,7 +581,9 @@ class Copier:
     def _warn(self, text: str) -> None:
         now_ms = self._link.runtime.monotonic_ms()
         self._warned_ms = {
-            one: at for one, at in self._warned_ms.items() if now_ms - at < REPEAT_WARNING_MS
+            warning: at
+            for warning, at in self._warned_ms.items()
+            if now_ms - at < REPEAT_WARNING_MS
         }
         if text not in self._warned_ms:
             self._warned_ms[text] = now_ms

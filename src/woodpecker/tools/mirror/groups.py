@@ -23,7 +23,7 @@ Ends = Mapping[Key, tuple[Channel, int]]
 
 async def copied_keys(link: Link, channels: Mapping[Key, Channel]) -> dict[str, set[Key]] | None:
     """Return where each group has copied offsets, or None if the service is too old to say."""
-    keys = {one.vcid: key for key, one in channels.items()}
+    keys = {channel.vcid: key for key, channel in channels.items()}
     try:
         found = await link.mirrors.copied_groups(list(channels.values())) if keys else {}
     except InvalidRequest as error:
@@ -62,7 +62,7 @@ class GroupCopier:
         """Copy each group once. Then raise the error of one group, and warn of the others."""
         errors = list((await self.copy_each(ends)).values())
         # The caller tries again only after Unavailable, which a lasting error must not hide.
-        errors.sort(key=lambda one: not isinstance(one, Unavailable))
+        errors.sort(key=lambda failure: not isinstance(failure, Unavailable))
         for error in errors[1:]:
             if not isinstance(error, Unavailable):
                 self._warn(str(error))
@@ -75,10 +75,10 @@ class GroupCopier:
         # A group that is idle in the source may have been deleted here, or may have expired.
         is_full = self._rounds % IDLE_ROUNDS == 0 or ends.keys() != self._keys
         await link.source.router.metadata([])
-        listed = {one.name: one for one in await link.source.groups()}
+        listed = {group.name: group for group in await link.source.groups()}
         known = {name: own.keys() & ends for name, own in self._copied.items()}
         try:
-            channels = {key: one for key, (one, _) in ends.items()} if is_full else {}
+            channels = {key: channel for key, (channel, _) in ends.items()} if is_full else {}
             for name, keys in (await copied_keys(link, channels) or {}).items():
                 known[name] = known.get(name, set()) | keys
         except WoodpeckerError as error:
@@ -127,7 +127,9 @@ async def _copy_group(
     wanted = _within({key: found[key] for key in vcids if key in found}, ends, seen.offsets)
     if not seen.is_followed:
         return wanted
-    offsets = [(ends[key][0], one) for key, one in wanted.items() if vcids[key] not in seen.own]
+    offsets = [
+        (ends[key][0], committed) for key, committed in wanted.items() if vcids[key] not in seen.own
+    ]
     missing = [key for key in vcids if key not in found and vcids[key] in seen.offsets]
     deleted = [] if seen.has_moved else await _deleted(link, group, ends, missing)
     if offsets or deleted:
@@ -135,9 +137,9 @@ async def _copy_group(
             seen, offsets, subscribes=group.subscribes, deleted=deleted
         )
     return {
-        key: one
-        for key, one in wanted.items()
-        if vcids[key] in seen.own or seen.offsets.get(vcids[key]) == one.offset
+        key: committed
+        for key, committed in wanted.items()
+        if vcids[key] in seen.own or seen.offsets.get(vcids[key]) == committed.offset
     }
 
 

@@ -147,17 +147,24 @@ class Link:
         if source_of(here.attributes):
             return False
         states = await self.mirrors.describe(await self.mirrors.partitions(here))
-        return any(one.is_mirrored for one in states)
+        return any(state.is_mirrored for state in states)
 
     async def is_empty(self, pairs: Pairs) -> bool:
         """Return whether nothing has been copied to any of these partitions."""
-        return not any(one.end for one in await self.mirrors.describe(list(pairs.values())))
+        return not any(
+            partition.end for partition in await self.mirrors.describe(list(pairs.values()))
+        )
 
     async def compare(self, pairs: Pairs) -> list[Compared]:
         """Look up the offsets of these partitions on both sides."""
-        led = grouped(pairs, lambda one: one.leader).values()
-        found = await together(self._compare, [{one: pairs[one] for one in own} for own in led])
-        return sorted((one for own in found for one in own), key=lambda one: one.there)
+        led = grouped(pairs, lambda partition: partition.leader).values()
+        found = await together(
+            self._compare, [{partition: pairs[partition] for partition in own} for own in led]
+        )
+        return sorted(
+            (comparison for own in found for comparison in own),
+            key=lambda comparison: comparison.there,
+        )
 
     async def _compare(self, pairs: Pairs) -> list[Compared]:
         # Producers and copiers keep running. In this order, they cannot make the copy seem to end
@@ -167,10 +174,12 @@ class Link:
         states = await self.mirrors.describe(list(pairs.values()))
         ends = await self.source.offsets(there, LATEST)
         stables = await self.source.offsets(there, LATEST, committed=True)
-        epochs = {one: state.leader_epoch for one, state in zip(there, states, strict=True)}
+        epochs = {
+            partition: state.leader_epoch for partition, state in zip(there, states, strict=True)
+        }
         epoch_ends = await self.source.epoch_ends(epochs)
         found = []
-        for at, (one, state) in enumerate(zip(there, states, strict=True)):
+        for at, (partition, state) in enumerate(zip(there, states, strict=True)):
             offsets = Comparison(
                 start=starts[at],
                 stable=stables[at],
@@ -180,9 +189,9 @@ class Link:
                 epoch_end=epoch_ends[at],
                 was_seen=state.complete_ms > 0,
                 is_unchecked=state.health.is_marked,
-                is_added=ADDED in pairs[one].attributes,
+                is_added=ADDED in pairs[partition].attributes,
             )
-            found.append(Compared(one, pairs[one], state, offsets))
+            found.append(Compared(partition, pairs[partition], state, offsets))
         return found
 
 

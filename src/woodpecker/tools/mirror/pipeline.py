@@ -201,15 +201,17 @@ class Pipeline:
     async def _fetch(self, leader: int, positions: Sequence[Position]) -> None:
         source, asked_ms = self._link.source, self._now_ms()
         max_bytes = min(FETCH_BYTES, ALL_FETCHES_BYTES // len(self._led))
-        offsets = {one.there: one.next for one in positions}
+        offsets = {fetched.there: fetched.next for fetched in positions}
         wait_ms = self._waits_ms.get(leader, FETCH_WAIT_MS)
         answers = await source.fetch(offsets, max_bytes, wait_ms=wait_ms)
         served = [
-            one for one in positions if one.there in answers and any(answers[one.there].records)
+            fetched
+            for fetched in positions
+            if fetched.there in answers and any(answers[fetched.there].records)
         ]
         # A Fetch names its topics, so it could have read a new topic that has the same name.
         ids = (
-            await source.ids_at(leader, sorted({one.there.topic for one in served}))
+            await source.ids_at(leader, sorted({fetched.there.topic for fetched in served}))
             if served
             else {}
         )
@@ -235,14 +237,14 @@ class Pipeline:
         self, leader: int, positions: Sequence[Position], offsets: Mapping[SourcePartition, int]
     ) -> None:
         """Adjust the wait after a Fetch from these offsets, and warn of a partition that is stuck."""
-        behind = [one for one in positions if offsets[one.there] < one.stable]
-        if all(one.next >= one.stable for one in behind):
+        behind = [position for position in positions if offsets[position.there] < position.stable]
+        if all(position.next >= position.stable for position in behind):
             self._waits_ms.pop(leader, None)
             return
         # Only the first partition that has more is sure to be served, whatever its batch's size.
-        topics = dict.fromkeys(one.topic for one in offsets)
+        topics = dict.fromkeys(partition.topic for partition in offsets)
         ranks = {topic: rank for rank, topic in enumerate(topics)}
-        first = min(behind, key=lambda one: ranks[one.there.topic])
+        first = min(behind, key=lambda position: ranks[position.there.topic])
         if first.next > offsets[first.there] or not self._is_active(first):
             return
         self._waits_ms[leader] = longer_wait(self._waits_ms.get(leader, FETCH_WAIT_MS))
@@ -312,9 +314,12 @@ class Pipeline:
 
     def _take_turns(self, leader: int, served: Collection[Position]) -> None:
         # Topics take turns as well, because a request lists the partitions of each one together.
-        topics = {one.there.topic for one in served}
+        topics = {position.there.topic for position in served}
         self._led[leader] = dict.fromkeys(
-            sorted(self._led[leader], key=lambda one: (one.there.topic in topics, one in served))
+            sorted(
+                self._led[leader],
+                key=lambda position: (position.there.topic in topics, position in served),
+            )
         )
 
     def _send(self, leader: int, ranges: dict[Position, CopiedRange]) -> None:
@@ -338,7 +343,7 @@ class Pipeline:
         try:
             with contained():
                 states = await self._link.mirrors.append(
-                    [(one.here, ranges[one]) for one in ranges]
+                    [(due.here, ranges[due]) for due in ranges]
                 )
         except WoodpeckerError as error:
             if len(ranges) == 1 or isinstance(error, TRANSIENT):

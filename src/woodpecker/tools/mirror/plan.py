@@ -48,10 +48,10 @@ async def scope_of(link: Link, selection: Selection) -> Scope:
 def planned_topics(topics: Topics) -> list[PlannedTopic]:
     """Say what a mirror would do with each of these topics."""
     planned = [
-        PlannedTopic(topic=one.name, partitions=len(one.partitions), action=PROMOTED)
-        for one in topics.promoted
+        PlannedTopic(topic=topic.name, partitions=len(topic.partitions), action=PROMOTED)
+        for topic in topics.promoted
     ]
-    for facts in (one.facts for one in topics.located):
+    for facts in (topic.facts for topic in topics.located):
         problem = facts.stop_reason
         if problem:
             action = STOP if facts.is_mirror else REFUSE
@@ -68,7 +68,7 @@ def planned_topics(topics: Topics) -> list[PlannedTopic]:
                 problem=problem,
             )
         )
-    return sorted(planned, key=lambda one: one.topic)
+    return sorted(planned, key=lambda topic: topic.topic)
 
 
 def no_match(servers: str, patterns: Sequence[str]) -> str:

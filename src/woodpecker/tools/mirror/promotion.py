@@ -57,16 +57,16 @@ async def promote(
 
     async def make_writable(topic: Located) -> Promoted:
         assert topic.here is not None
-        ends = [one.offsets.copied for one in topic.facts.partitions]
+        ends = [partition.offsets.copied for partition in topic.facts.partitions]
         await link.mirrors.promote(topic.here, ends)
         return Promoted(topic.here.name, ends)
 
-    names = [one.name for one in topics]
+    names = [topic.name for topic in topics]
     scope = Scope(mirrors=names, selection=selection, acls=acls, allowed=allowed, watch_ms=watch_ms)
     found, verdict = await _prepare(link, scope)
     on_verdict(verdict)
-    if problems := [one.text for one in verdict.blocking]:
-        may_pass = all(one.kind == kinds.UNAVAILABLE for one in verdict.blocking)
+    if problems := [finding.text for finding in verdict.blocking]:
+        may_pass = all(finding.kind == kinds.UNAVAILABLE for finding in verdict.blocking)
         text = f"nothing was promoted; {first_few(problems, separator='; ')}"
         raise Unavailable(text) if may_pass else Conflict(text)
     promoted = await in_pool(make_writable, found.topics.located, AT_ONCE)
@@ -87,17 +87,27 @@ async def check_late_writes(
     async def look() -> tuple[list[str], list[str]]:
         there = await link.source.topics()
         wanted = there.keys() & names
-        topics = [one for one in await link.mirrors.topics() if one.name in wanted]
-        pairs = await in_pool(lambda one: link.pairs(there[one.name], one), topics, AT_ONCE)
-        channels = {(one.topic, one.number): own[one] for own in pairs for one in own}
+        topics = [topic for topic in await link.mirrors.topics() if topic.name in wanted]
+        pairs = await in_pool(lambda topic: link.pairs(there[topic.name], topic), topics, AT_ONCE)
+        channels = {
+            (partition.topic, partition.number): own[partition]
+            for own in pairs
+            for partition in own
+        }
         groups, _ = await read_groups(link, {}, channels)
-        compared = await link.compare({one: own[one] for own in pairs for one in own})
+        compared = await link.compare(
+            {partition: own[partition] for own in pairs for partition in own}
+        )
         writes = [
-            f"{one.there} has offsets {one.offsets.copied} to {one.offsets.end - 1} only in the source"
-            for one in compared
-            if one.offsets.end > one.offsets.copied
+            f"{comparison.there} has offsets {comparison.offsets.copied} to "
+            f"{comparison.offsets.end - 1} only in the source"
+            for comparison in compared
+            if comparison.offsets.end > comparison.offsets.copied
         ]
-        ends = {(one.there.topic, one.there.number): one.offsets.copied for one in compared}
+        ends = {
+            (comparison.there.topic, comparison.there.number): comparison.offsets.copied
+            for comparison in compared
+        }
         return writes, late_commits(groups.values(), ends, allowed)
 
     try:
@@ -121,7 +131,7 @@ async def force(mirrors: Mirrors, topics: Sequence[Channel]) -> list[Promoted]:
         if STOPPED in dict(topic.attributes):
             await mirrors.change(ChangeChannel(name=topic.name, without=(STOPPED,)))
         states = await mirrors.describe(await mirrors.partitions(topic))
-        return Promoted(topic.name, [one.promoted_at for one in states])
+        return Promoted(topic.name, [state.promoted_at for state in states])
 
     return await in_pool(make_writable, topics, AT_ONCE)
 
@@ -132,17 +142,17 @@ async def promoted_earlier(mirrors: Mirrors, selection: Selection) -> list[Promo
     async def look_up(topic: Channel) -> list[Promoted]:
         states = await mirrors.describe(await mirrors.partitions(topic))
         # A log that has lost its newest records with a disk may have lost its promotion too.
-        if any(one.is_mirrored for one in states):
+        if any(state.is_mirrored for state in states):
             return await force(mirrors, [topic])
-        ends = [one.promoted_at for one in states if one.promoted_at >= 0]
+        ends = [state.promoted_at for state in states if state.promoted_at >= 0]
         return [Promoted(topic.name, ends)] if ends else []
 
     topics = [
-        one
-        for one in await mirrors.topics()
-        if one.name in selection and not source_of(one.attributes)
+        topic
+        for topic in await mirrors.topics()
+        if topic.name in selection and not source_of(topic.attributes)
     ]
-    return [one for found in await in_pool(look_up, topics, AT_ONCE) for one in found]
+    return [promoted for found in await in_pool(look_up, topics, AT_ONCE) for promoted in found]
 
 
 async def _prepare(link: Link, scope: Scope) -> tuple[Survey, Readiness]:
@@ -150,7 +160,9 @@ async def _prepare(link: Link, scope: Scope) -> tuple[Survey, Readiness]:
     first = await survey(link, replace(scope, reads_messages=True), Stage.COPY)
     verdict = check(first.facts, scope.allowed)
     # A copy may be within its limits once its start has followed the source's.
-    if any(one.kind not in (kinds.RETENTION, kinds.OLD_MESSAGES) for one in verdict.blocking):
+    if any(
+        finding.kind not in (kinds.RETENTION, kinds.OLD_MESSAGES) for finding in verdict.blocking
+    ):
         return first, verdict
     if quiet_readers(first.facts):
         await link.runtime.sleep_ms(scope.watch_ms)
@@ -158,8 +170,8 @@ async def _prepare(link: Link, scope: Scope) -> tuple[Survey, Readiness]:
     # That took time, in which a producer or a consumer that is still running shows itself.
     last = await survey(link, scope, Stage.FINAL, first.facts)
     groups = {
-        name: replace(one, copy_error=errors.get(name, ""))
-        for name, one in last.facts.groups.items()
+        name: replace(group, copy_error=errors.get(name, ""))
+        for name, group in last.facts.groups.items()
     }
     return last, check(replace(last.facts, groups=groups), scope.allowed)
 
@@ -169,7 +181,7 @@ async def _copy_the_rest(link: Link, scope: Scope, found: Survey) -> dict[str, s
     topics = found.topics.located
     await in_pool(lambda topic: _align(link, topic), topics, AT_ONCE)
     if scope.acls is not None:
-        await scope.acls.copy([one.facts.name for one in topics])
+        await scope.acls.copy([topic.facts.name for topic in topics])
     ends = {
         key: (channel, found.facts.topics[key[0]].partitions[key[1]].offsets.copied)
         for key, channel in found.topics.channels.items()

@@ -64,12 +64,12 @@ def known_source(topic: Channel) -> MirrorSource | None:
 
 async def copied_topics(mirrors: Mirrors, selection: Selection) -> list[Channel]:
     """Return the selected topics that are mirrors or were promoted."""
-    topics = [one for one in await mirrors.topics() if one.name in selection]
+    topics = [topic for topic in await mirrors.topics() if topic.name in selection]
     states = await mirrors.describe(topics)
     return [
-        one
-        for one, state in zip(topics, states, strict=True)
-        if known_source(one) or state.is_mirrored or state.promoted_at >= 0
+        topic
+        for topic, state in zip(topics, states, strict=True)
+        if known_source(topic) or state.is_mirrored or state.promoted_at >= 0
     ]
 
 
@@ -83,7 +83,7 @@ class Revert:
     def __init__(self, link: Link, here: Source, topics: Sequence[Channel]) -> None:
         self._link = link
         self._here = here
-        self._topics = {one.name: one for one in topics}
+        self._topics = {topic.name: topic for topic in topics}
         # What the last check has found.
         self._to_revert: dict[str, MirrorSource] = {}
         self._partitions: dict[Key, Channel] = {}
@@ -104,7 +104,7 @@ class Revert:
             there = await self._link.source.topics()
             ours = await self._here.topics()
             topics = await in_pool(
-                lambda one: self._topic_facts(one, there.get(one.name), ours.get(one.name)),
+                lambda topic: self._topic_facts(topic, there.get(topic.name), ours.get(topic.name)),
                 list(self._topics.values()),
                 AT_ONCE,
             )
@@ -126,7 +126,7 @@ class Revert:
         # Producers are locked out first, because their first write would end the way back.
         await in_pool(self._revert_topic, sorted(self._to_revert), AT_ONCE)
         errors: list[WoodpeckerError] = []
-        written = {one.topic for one in plan.topics if one.action == STAY}
+        written = {topic.topic for topic in plan.topics if topic.action == STAY}
 
         async def move(step: GroupStep) -> None:
             try:
@@ -134,7 +134,7 @@ class Revert:
             except WoodpeckerError as error:
                 errors.append(error)
 
-        await in_pool(move, [one for one in plan.groups if one.action != STAY], AT_ONCE)
+        await in_pool(move, [group for group in plan.groups if group.action != STAY], AT_ONCE)
         if errors:
             raise errors[0]
 
@@ -153,14 +153,18 @@ class Revert:
         if not there.partitions:
             raise Unavailable(f"the source does not list the partitions of {there.name}")
         compared = await link.compare(await link.pairs(there, here))
-        self._partitions |= {(here.name, one.there.number): one.here for one in compared}
+        self._partitions |= {
+            (here.name, comparison.there.number): comparison.here for comparison in compared
+        }
         if ours is None or len(ours.partitions) < len(compared):
             raise Unavailable(
                 f"{self._here.servers} does not list the partitions of {here.name}: "
                 "check that its user may read the topic"
             )
         partitions = await in_pool(
-            lambda one: self._partition_facts(one, ours.partitions[one.there.number]),
+            lambda comparison: self._partition_facts(
+                comparison, ours.partitions[comparison.there.number]
+            ),
             compared,
             AT_ONCE,
         )
@@ -169,7 +173,9 @@ class Revert:
         theirs = await link.source.settings(here.name)
         only_here = settings.tombstones_kept_ms is not None and theirs.tombstones_kept_ms is None
         facts = replace(facts, is_compacted_only_here=only_here)
-        if source_of(here.attributes) and all(one.is_mirrored for one in facts.partitions):
+        if source_of(here.attributes) and all(
+            partition.is_mirrored for partition in facts.partitions
+        ):
             return replace(facts, is_mirror=True)
         if facts.is_written or len(compared) < here.partitions:
             return facts
@@ -201,7 +207,7 @@ class Revert:
         )
 
     async def _group_facts(self) -> list[GroupFacts]:
-        there = {one.name: one for one in await self._link.source.groups()}
+        there = {group.name: group for group in await self._link.source.groups()}
 
         async def facts_of(group: SourceGroup) -> GroupFacts | None:
             if group.is_share_group:
@@ -249,11 +255,11 @@ class Revert:
             name=name,
             # A copy returns only if the source's offset has expired while the group was here.
             here={
-                key: one.offset
-                for key, one in offsets.items()
+                key: offset.offset
+                for key, offset in offsets.items()
                 if key in own or key not in committed
             },
-            there={key: one.offset for key, one in committed.items()},
+            there={key: offset.offset for key, offset in committed.items()},
             copies=frozenset(offsets.keys() - own - committed.keys()),
             active_here=active,
             is_active_there=is_active_there,
@@ -261,7 +267,7 @@ class Revert:
 
     async def _committed_here(self, group: SourceGroup) -> dict[Key, Committed]:
         committed = await self._here.committed(group)
-        return {key: one for key, one in committed.items() if key in self._partitions}
+        return {key: offset for key, offset in committed.items() if key in self._partitions}
 
     async def _pending(self, cluster: Source, group: SourceGroup) -> frozenset[str]:
         found = await stable_offsets(cluster, group, self._partitions)
@@ -275,15 +281,16 @@ class Revert:
     async def _move_group(self, step: GroupStep, written: Container[str]) -> None:
         patiently, seen = self._link.patiently, self._offsets[step.group]
         offsets = {
-            (one.topic, one.partition): seen[one.topic, one.partition] for one in step.offsets
+            (offset.topic, offset.partition): seen[offset.topic, offset.partition]
+            for offset in step.offsets
         }
         await patiently(partial(self._check_unchanged, step.group, offsets))
         if step.action == RETURN:
             wanted = {
-                (one.topic, one.partition): offsets[one.topic, one.partition]
-                if one.wanted == one.here
-                else Committed(offset=one.wanted, leader_epoch=-1, metadata="")
-                for one in step.offsets
+                (offset.topic, offset.partition): offsets[offset.topic, offset.partition]
+                if offset.wanted == offset.here
+                else Committed(offset=offset.wanted, leader_epoch=-1, metadata="")
+                for offset in step.offsets
             }
             await patiently(partial(_commit, self._link.source, step.group, wanted))
         # MirrorMaker 2 needs the offsets in a topic that was written to.
@@ -294,7 +301,7 @@ class Revert:
         """Notice a consumer that chooses its own partitions, and so is no member of its group."""
         now = await self._committed_here(await _find(self._here, name))
         # A running copier may remove a copy that the source no longer has.
-        if any(now.get(key, one) != one for key, one in offsets.items()):
+        if any(now.get(key, offset) != offset for key, offset in offsets.items()):
             raise Conflict(
                 f"group {name} still commits here: stop its consumers, and repeat the command"
             )
@@ -318,23 +325,25 @@ async def _commit(cluster: Source, group: str, offsets: Mapping[Key, Committed])
         (
             topic,
             groups_api.CommittedPartition(
-                partition_index=number, committed_offset=one.offset, committed_metadata=one.metadata
+                partition_index=number,
+                committed_offset=offset.offset,
+                committed_metadata=offset.metadata,
             ),
         )
-        for (topic, number), one in offsets.items()
+        for (topic, number), offset in offsets.items()
     )
     topics = [
         groups_api.CommittedTopic(name=name, partitions=own) for name, own in _by_topic(partitions)
     ]
     request = groups_api.OffsetCommitRequest(group_id=group, topics=topics)
     answer = await cluster.router.ask((await _find(cluster, group)).coordinator, request)
-    for one in (one for topic in answer.topics for one in topic.partitions):
-        _require(one.error_code, f"commit the offsets of group {group} in {cluster.servers}")
+    for partition in (partition for topic in answer.topics for partition in topic.partitions):
+        _require(partition.error_code, f"commit the offsets of group {group} in {cluster.servers}")
 
 
 async def _delete_offsets(cluster: Source, group: str, keys: Sequence[Key]) -> None:
     partitions = (
-        (one[0], groups_api.OffsetDeletePartition(partition_index=one[1])) for one in keys
+        (key[0], groups_api.OffsetDeletePartition(partition_index=key[1])) for key in keys
     )
     topics = [
         groups_api.OffsetDeleteTopic(name=name, partitions=own)
@@ -342,10 +351,10 @@ async def _delete_offsets(cluster: Source, group: str, keys: Sequence[Key]) -> N
     ]
     request = groups_api.OffsetDeleteRequest(group_id=group, topics=topics)
     answer = await cluster.router.ask((await _find(cluster, group)).coordinator, request)
-    for one in (answer, *(one for topic in answer.topics for one in topic.partitions)):
+    for part in (answer, *(partition for topic in answer.topics for partition in topic.partitions)):
         # An earlier attempt may have deleted the group with its last offset.
-        if one.error_code != Error.GROUP_ID_NOT_FOUND:
-            _require(one.error_code, f"delete the offsets of group {group} in {cluster.servers}")
+        if part.error_code != Error.GROUP_ID_NOT_FOUND:
+            _require(part.error_code, f"delete the offsets of group {group} in {cluster.servers}")
 
 
 def _require(code: int, action: str) -> None:

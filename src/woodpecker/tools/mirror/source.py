@@ -107,13 +107,15 @@ class Source:
             raise Unavailable(
                 f"{error}; check that this is a Kafka port and, for TLS or a login, check --client-config"
             ) from error
-        topics = (_topic_of(answer, one) for one in answer.topics if not one.is_internal)
-        return {one.name: one for one in sorted(topics, key=lambda one: one.name)}
+        topics = (_topic_of(answer, topic) for topic in answer.topics if not topic.is_internal)
+        return {topic.name: topic for topic in sorted(topics, key=lambda topic: topic.name)}
 
     async def ids_at(self, leader: int, names: Sequence[str]) -> dict[str, str]:
         """Return the ids that these topics have now, according to one broker."""
         answer = await self.router.ask(leader, metadata_request(names), may_wait=True)
-        return {one.name: _id_of(answer, one) for one in answer.topics if not one.error_code}
+        return {
+            topic.name: _id_of(answer, topic) for topic in answer.topics if not topic.error_code
+        }
 
     async def settings(self, name: str) -> CopiedSettings:
         """Return the settings that the copy of a topic should have."""
@@ -133,11 +135,11 @@ class Source:
                 name=name,
                 partitions=[
                     records_api.ListOffsetsPartition(
-                        partition_index=one.number,
-                        current_leader_epoch=one.leader_epoch,
+                        partition_index=partition.number,
+                        current_leader_epoch=partition.leader_epoch,
                         timestamp=time,
                     )
-                    for one in own
+                    for partition in own
                 ],
             )
             for name, own in _by_topic(partitions)
@@ -145,10 +147,13 @@ class Source:
         request = records_api.ListOffsetsRequest(topics=topics, isolation_level=int(committed))
         found = {}
         for topic in (await self.router.ask(_leader_of(partitions), request)).topics:
-            for one in topic.partitions:
-                require(one.error_code, f"list the offsets of {topic.name}:{one.partition_index}")
-                found[topic.name, one.partition_index] = one.offset
-        return [found[one.topic, one.number] for one in partitions]
+            for partition in topic.partitions:
+                require(
+                    partition.error_code,
+                    f"list the offsets of {topic.name}:{partition.partition_index}",
+                )
+                found[topic.name, partition.partition_index] = partition.offset
+        return [found[partition.topic, partition.number] for partition in partitions]
 
     async def epoch_ends(self, epochs: Mapping[SourcePartition, int]) -> list[tuple[int, int]]:
         """Return ``Comparison.epoch_end`` for each of these leader epochs."""
@@ -157,21 +162,27 @@ class Source:
                 topic=name,
                 partitions=[
                     records_api.LeaderEpochPartition(
-                        partition=one.number,
-                        current_leader_epoch=one.leader_epoch,
-                        leader_epoch=epochs[one],
+                        partition=partition.number,
+                        current_leader_epoch=partition.leader_epoch,
+                        leader_epoch=epochs[partition],
                     )
-                    for one in own
+                    for partition in own
                 ],
             )
-            for name, own in _by_topic(one for one in epochs if epochs[one] >= 0)
+            for name, own in _by_topic(partition for partition in epochs if epochs[partition] >= 0)
         ]
         request, found = records_api.LeaderEpochRequest(replica_id=-1, topics=topics), {}
         for topic in (await self.router.ask(_leader_of(epochs), request)).topics if topics else ():
-            for one in topic.partitions:
-                require(one.error_code, f"check the history of {topic.topic}:{one.partition}")
-                found[topic.topic, one.partition] = one.leader_epoch, one.end_offset
-        return [found.get((one.topic, one.number), (-1, -1)) for one in epochs]
+            for partition in topic.partitions:
+                require(
+                    partition.error_code,
+                    f"check the history of {topic.topic}:{partition.partition}",
+                )
+                found[topic.topic, partition.partition] = (
+                    partition.leader_epoch,
+                    partition.end_offset,
+                )
+        return [found.get((partition.topic, partition.number), (-1, -1)) for partition in epochs]
 
     async def fetch(
         self,
@@ -194,12 +205,12 @@ class Source:
                 topic=name,
                 partitions=[
                     records_api.FetchPartition(
-                        partition=one.number,
-                        current_leader_epoch=one.leader_epoch,
-                        fetch_offset=offsets[one],
+                        partition=partition.number,
+                        current_leader_epoch=partition.leader_epoch,
+                        fetch_offset=offsets[partition],
                         partition_max_bytes=max_bytes,
                     )
-                    for one in own
+                    for partition in own
                 ],
             )
             for name, own in _by_topic(offsets)
@@ -218,11 +229,11 @@ class Source:
                 break
             await self._runtime.sleep_ms(min(answer.throttle_time_ms, THROTTLE_PAUSE_MS))
         require(answer.error_code, "fetch")
-        asked = {(one.topic, one.number): one for one in offsets}
+        asked = {(partition.topic, partition.number): partition for partition in offsets}
         return {
-            asked[topic.topic, one.partition_index]: one
+            asked[topic.topic, partition.partition_index]: partition
             for topic in answer.responses
-            for one in topic.partitions
+            for partition in topic.partitions
         }
 
     # --- groups ---
@@ -235,17 +246,19 @@ class Source:
             require(answer.error_code, "list its groups")
             return [
                 SourceGroup(
-                    name=one.group_id,
+                    name=group.group_id,
                     coordinator=broker,
-                    state=one.group_state,
-                    is_share_group=one.protocol_type == "share",
-                    subscribes=one.protocol_type == "consumer",
+                    state=group.group_state,
+                    is_share_group=group.protocol_type == "share",
+                    subscribes=group.protocol_type == "consumer",
                 )
-                for one in answer.groups
+                for group in answer.groups
             ]
 
         found = {
-            one.name: one for own in await together(ask, list(self.router.brokers)) for one in own
+            group.name: group
+            for own in await together(ask, list(self.router.brokers))
+            for group in own
         }
         return [found[name] for name in sorted(found)]
 
@@ -258,19 +271,21 @@ class Source:
         answer = await self.router.ask(group.coordinator, request)
         (answer,) = answer.groups or [answer]
         found = {
-            (topic.name, one.partition_index): one
+            (topic.name, partition.partition_index): partition
             for topic in answer.topics
-            for one in topic.partitions
+            for partition in topic.partitions
         }
-        for one in (answer, *found.values()):
-            if one.error_code not in (Error.UNSTABLE_OFFSET_COMMIT, Error.GROUP_ID_NOT_FOUND):
-                require(one.error_code, f"return the offsets of group {group.name}")
+        for part in (answer, *found.values()):
+            if part.error_code not in (Error.UNSTABLE_OFFSET_COMMIT, Error.GROUP_ID_NOT_FOUND):
+                require(part.error_code, f"return the offsets of group {group.name}")
         return {
             key: Committed(
-                offset=one.committed_offset, metadata=one.metadata or "", leader_epoch=-1
+                offset=partition.committed_offset,
+                metadata=partition.metadata or "",
+                leader_epoch=-1,
             )
-            for key, one in found.items()
-            if one.committed_offset >= 0
+            for key, partition in found.items()
+            if partition.committed_offset >= 0
         }
 
     async def has_members(self, group: SourceGroup) -> bool:
@@ -305,21 +320,21 @@ def grouped(
 ) -> dict[T, list[SourcePartition]]:
     """Group partitions by a key, and keep their order."""
     found = defaultdict[T, list[SourcePartition]](list)
-    for one in partitions:
-        found[key(one)].append(one)
+    for partition in partitions:
+        found[key(partition)].append(partition)
     return found
 
 
 def _by_topic(partitions: Iterable[SourcePartition]) -> Iterable[tuple[str, list[SourcePartition]]]:
-    return grouped(partitions, lambda one: one.topic).items()
+    return grouped(partitions, lambda partition: partition.topic).items()
 
 
 def _is_throttled(answer: records_api.FetchResponse) -> bool:
-    partitions = (one for topic in answer.responses for one in topic.partitions)
+    partitions = (partition for topic in answer.responses for partition in topic.partitions)
     return (
         answer.throttle_time_ms > 0
         and not answer.error_code
-        and not any(one.error_code or any(one.records) for one in partitions)
+        and not any(partition.error_code or any(partition.records) for partition in partitions)
     )
 
 
@@ -342,8 +357,12 @@ def _topic_of(
         name=name,
         id=_id_of(answer, topic),
         partitions=sorted(
-            SourcePartition(name, one.partition_index, one.leader_id, one.leader_epoch)
-            for one in topic.partitions
+            SourcePartition(
+                name, partition.partition_index, partition.leader_id, partition.leader_epoch
+            )
+            for partition in topic.partitions
         ),
-        replication_factor=max([1, *(len(one.replica_nodes) for one in topic.partitions)]),
+        replication_factor=max(
+            [1, *(len(partition.replica_nodes) for partition in topic.partitions)]
+        ),
     )

@@ -51,10 +51,12 @@ async def stable_offsets(source: Source, group: SourceGroup, keys: Iterable[Key]
     require(answer.error_code, action)
     found = {}
     for topic in answer.topics:
-        for one in topic.partitions:
-            is_pending = one.error_code == Error.UNSTABLE_OFFSET_COMMIT
-            require(0 if is_pending else one.error_code, action)
-            found[topic.name, one.partition_index] = PENDING if is_pending else one.committed_offset
+        for partition in topic.partitions:
+            is_pending = partition.error_code == Error.UNSTABLE_OFFSET_COMMIT
+            require(0 if is_pending else partition.error_code, action)
+            found[topic.name, partition.partition_index] = (
+                PENDING if is_pending else partition.committed_offset
+            )
     return found
 
 
@@ -67,7 +69,7 @@ async def subscribed_topics(source: Source, group: SourceGroup) -> frozenset[str
     (found,) = (await source.router.ask(group.coordinator, request)).groups
     if found.error_code or found.protocol_type != CONSUMER or not found.members:
         return None
-    topics = [topics_in(bytes(one.member_metadata)) for one in found.members]
+    topics = [topics_in(bytes(member.member_metadata)) for member in found.members]
     return None if None in topics else frozenset(name for own in topics for name in own or ())
 
 
@@ -78,4 +80,4 @@ async def shared_topics(source: Source, group: SourceGroup) -> frozenset[str]:
     (found,) = (await source.router.ask(group.coordinator, request)).groups
     if found.error_code != Error.GROUP_ID_NOT_FOUND:
         require(found.error_code, f"return the offsets of share group {group.name}")
-    return frozenset(one.topic_name for one in found.topics)
+    return frozenset(topic.topic_name for topic in found.topics)

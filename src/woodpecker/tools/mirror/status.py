@@ -76,7 +76,7 @@ async def status_of(
     """Return the state of the mirrored topics, that of their groups, and the check's findings."""
     found, servers = await watched(link, scope, Stage.COPY), link.source.servers
     facts, verdict = found.facts, check(found.facts, scope.allowed)
-    waiting = {name for one in verdict.blocking for name in one.topics}
+    waiting = {name for finding in verdict.blocking for name in finding.topics}
 
     async def status(topic: Located) -> TopicStatus:
         own = topic.facts
@@ -91,8 +91,8 @@ async def status_of(
             is_ready=own.name not in waiting,
         )
 
-    mirrors = [one for one in found.topics.located if one.facts.is_mirror]
-    groups = [_group_status(facts, one, servers) for one in facts.groups.values()]
+    mirrors = [topic for topic in found.topics.located if topic.facts.is_mirror]
+    groups = [_group_status(facts, group, servers) for group in facts.groups.values()]
     return await in_pool(status, mirrors, AT_ONCE), list(filter(None, groups)), verdict
 
 
@@ -140,8 +140,8 @@ async def _known_here(
         state=UNKNOWN,
         partitions=topic.partitions,
         lag=None,
-        copied_ms=max(one.copied_ms for one in states),
-        complete_ms=health.last_complete_ms(one.health for one in states),
+        copied_ms=max(partition.copied_ms for partition in states),
+        complete_ms=health.last_complete_ms(partition.health for partition in states),
         problem="",
     )
 

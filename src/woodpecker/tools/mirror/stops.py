@@ -34,12 +34,12 @@ class Stops:
     @property
     def reasons(self) -> dict[str, str]:
         """The reason for each stopped topic."""
-        return {name: one.reason for name, one in self._troubles.items() if one.reason}
+        return {name: trouble.reason for name, trouble in self._troubles.items() if trouble.reason}
 
     @property
     def is_settled(self) -> bool:
         """Whether every topic is known to be sound or stopped, and that is stored."""
-        return not (self._unsaved or any(one.is_open for one in self._troubles.values()))
+        return not (self._unsaved or any(trouble.is_open for trouble in self._troubles.values()))
 
     def mentions(self, name: str, *phrases: str) -> bool:
         """Return whether one of a topic's problems had one of these phrases."""

@@ -99,9 +99,9 @@ class Topics:
     def channels(self) -> dict[Key, Channel]:
         """The partitions that exist on both sides."""
         return {
-            (one.topic, one.number): channel
+            (partition.topic, partition.number): channel
             for topic in self.located
-            for one, channel in topic.channels.items()
+            for partition, channel in topic.channels.items()
         }
 
 
@@ -131,20 +131,20 @@ async def survey(link: Link, scope: Scope, stage: Stage, earlier: Facts | None =
 
     async def attempt() -> Survey:
         topics = await locate(link, scope)
-        usable = [one for one in topics.located if one.there and not one.facts.refusal]
-        counts = {one.facts.name: one.facts.partitions_there for one in usable}
+        usable = [topic for topic in topics.located if topic.there and not topic.facts.refusal]
+        counts = {topic.facts.name: topic.facts.partitions_there for topic in usable}
         # The groups come first, so that a running one cannot seem to be beyond the end.
         groups, lists_copies = await read_groups(link, counts, topics.channels)
         of_acls = await _acl_findings(scope.acls, list(counts), stage) if scope.acls else []
         await _compare_each(link, scope, topics.located, groups.values())
-        await in_pool(lambda one: _add_removed_bytes(link, one), usable, AT_ONCE)
+        await in_pool(lambda topic: _add_removed_bytes(link, topic), usable, AT_ONCE)
         if stage is Stage.PLAN:
-            usable = [one for one in usable if not (one.facts.error or one.facts.refusal)]
-            await in_pool(lambda one: _look_ahead(link, one), usable, AT_ONCE)
+            usable = [topic for topic in usable if not (topic.facts.error or topic.facts.refusal)]
+            await in_pool(lambda topic: _look_ahead(link, topic), usable, AT_ONCE)
         facts = Facts(
             stage=stage,
             now_ms=link.runtime.now_us() // 1000,
-            topics={one.facts.name: one.facts for one in topics.located},
+            topics={topic.facts.name: topic.facts for topic in topics.located},
             groups=groups,
             unmirrored=topics.unmirrored,
             of_acls=of_acls,
@@ -155,7 +155,7 @@ async def survey(link: Link, scope: Scope, stage: Stage, earlier: Facts | None =
 
     for pause_ms in PAUSES_MS:
         found = await link.patiently(attempt)
-        if not any(one.error and not one.refusal for one in found.facts.topics.values()):
+        if not any(topic.error and not topic.refusal for topic in found.facts.topics.values()):
             return found
         await link.runtime.sleep_ms(pause_ms)
     return await link.patiently(attempt)
@@ -164,15 +164,17 @@ async def survey(link: Link, scope: Scope, stage: Stage, earlier: Facts | None =
 async def locate(link: Link, scope: Scope) -> Topics:
     """Find the topics on both sides and read their settings, but no offsets."""
     there = await link.source.topics()
-    here = {one.name: one for one in await link.mirrors.topics()}
+    here = {topic.name: topic for topic in await link.mirrors.topics()}
     ordinary = [
         here[name] for name in there if name in here and not source_of(here[name].attributes)
     ]
     states = zip(ordinary, await link.mirrors.describe(ordinary), strict=True)
-    promoted = {one.name for one, state in states if state.promoted_at >= 0}
-    mirrors = {name for name, one in here.items() if source_of(one.attributes)}
+    promoted = {channel.name for channel, state in states if state.promoted_at >= 0}
+    mirrors = {name for name, channel in here.items() if source_of(channel.attributes)}
     unmirrored = frozenset(there.keys() - promoted - mirrors)
-    names = (mirrors & set(scope.mirrors)) | {one for one in unmirrored if one in scope.selection}
+    names = (mirrors & set(scope.mirrors)) | {
+        name for name in unmirrored if name in scope.selection
+    }
 
     async def find(name: str) -> Located:
         topic, own = there.get(name), here.get(name)
@@ -209,8 +211,8 @@ async def locate(link: Link, scope: Scope) -> Topics:
 def _leader_problem(topic: SourceTopic) -> str:
     if not topic.partitions:
         return "the source does not list its partitions"
-    leaderless = (one for one in topic.partitions if one.leader < 0)
-    return next((f"{one} has no leader in the source" for one in leaderless), "")
+    leaderless = (partition for partition in topic.partitions if partition.leader < 0)
+    return next((f"{partition} has no leader in the source" for partition in leaderless), "")
 
 
 def _is_copy_of(here: Channel, there: SourceTopic) -> bool:
@@ -231,7 +233,7 @@ async def _compare_each(
     link: Link, scope: Scope, topics: Sequence[Located], groups: Collection[GroupFacts]
 ) -> None:
     """Compare all topics together, and separately if the error of one makes that fail."""
-    topics = [one for one in topics if not one.facts.error]
+    topics = [topic for topic in topics if not topic.facts.error]
     try:
         await _compare(link, scope, topics, groups)
     except (InvalidRequest, Unavailable) as error:
@@ -240,51 +242,61 @@ async def _compare_each(
         else:
             # If the whole source is gone, this fails once instead of once for each topic.
             await link.source.router.metadata([])
-            await in_pool(lambda one: _compare_each(link, scope, [one], groups), topics, AT_ONCE)
+            await in_pool(
+                lambda topic: _compare_each(link, scope, [topic], groups), topics, AT_ONCE
+            )
 
 
 async def _compare(
     link: Link, scope: Scope, topics: Sequence[Located], groups: Collection[GroupFacts]
 ) -> None:
     """Add the partitions that exist on both sides to the facts of their topics."""
-    pairs = {one: channel for topic in topics for one, channel in topic.channels.items()}
-    compared = {(one.there.topic, one.there.number): one for one in await link.compare(pairs)}
+    pairs = {
+        partition: channel for topic in topics for partition, channel in topic.channels.items()
+    }
+    compared = {
+        (result.there.topic, result.there.number): result for result in await link.compare(pairs)
+    }
     near: dict[SourcePartition, int] = {}
     for group in groups:
         for key, offset in (*group.there.items(), *group.here.items()):
             if (
-                one := compared.get(key)
-            ) and one.offsets.start <= offset < one.offsets.end <= offset + NEAR_END:
-                near[one.there] = min(offset, near.get(one.there, offset))
+                comparison := compared.get(key)
+            ) and comparison.offsets.start <= offset < comparison.offsets.end <= offset + NEAR_END:
+                near[comparison.there] = min(offset, near.get(comparison.there, offset))
     tails: dict[SourcePartition, tuple[int, int]] = {}
-    led = grouped(near, lambda one: one.leader).values()
+    led = grouped(near, lambda partition: partition.leader).values()
     for own in await together(
-        lambda own: _read_tails(link, {one: near[one] for one in own}), list(led)
+        lambda own: _read_tails(link, {partition: near[partition] for partition in own}), list(led)
     ):
         tails.update(own)
 
     reverted = {
-        one.facts.name for one in topics if one.here and former_source_of(one.here.attributes)
+        located.facts.name
+        for located in topics
+        if located.here and former_source_of(located.here.attributes)
     }
 
     def facts_of(partition: SourcePartition) -> PartitionFacts:
-        one = compared[partition.topic, partition.number]
+        result = compared[partition.topic, partition.number]
         after_messages, read_to = tails.get(partition, (0, -1))
         return PartitionFacts(
-            offsets=one.offsets,
-            unread_below=after_messages if read_to == one.offsets.end else one.offsets.end,
-            size_bytes=one.state.size_bytes,
-            oldest_ms=one.state.oldest_ms,
-            is_measured=one.state.oldest_ms > 0 or one.state.start == one.state.end,
-            kept_from=one.state.start if partition.topic in reverted else 0,
-            copied_ms=one.state.copied_ms,
-            health=one.state.health,
+            offsets=result.offsets,
+            unread_below=after_messages if read_to == result.offsets.end else result.offsets.end,
+            size_bytes=result.state.size_bytes,
+            oldest_ms=result.state.oldest_ms,
+            is_measured=result.state.oldest_ms > 0 or result.state.start == result.state.end,
+            kept_from=result.state.start if partition.topic in reverted else 0,
+            copied_ms=result.state.copied_ms,
+            health=result.state.health,
         )
 
     for topic in topics:
-        topic.facts = replace(topic.facts, partitions=[facts_of(one) for one in topic.channels])
+        topic.facts = replace(
+            topic.facts, partitions=[facts_of(partition) for partition in topic.channels]
+        )
     if scope.reads_messages:
-        await in_pool(lambda one: _compare_messages(link, one, compared), topics, AT_ONCE)
+        await in_pool(lambda located: _compare_messages(link, located, compared), topics, AT_ONCE)
 
 
 async def _compare_messages(link: Link, topic: Located, compared: Mapping[Key, Compared]) -> None:
@@ -293,12 +305,12 @@ async def _compare_messages(link: Link, topic: Located, compared: Mapping[Key, C
     if not (mirrored and topic.there) or topic.facts.stop_reason or topic.facts.lag != 0:
         return
     has_ids = not (mirrored.topic_id.endswith("/") or topic.there.id.endswith("/"))
-    for one in (compared[own.topic, own.number] for own in topic.channels):
-        has_epochs = one.offsets.epoch_end[0] >= 0
-        if not (has_ids and has_epochs) and await has_diverged(link, one):
+    for comparison in (compared[own.topic, own.number] for own in topic.channels):
+        has_epochs = comparison.offsets.epoch_end[0] >= 0
+        if not (has_ids and has_epochs) and await has_diverged(link, comparison):
             refusal = (
-                f"partition {one.there.number}: the source has other messages than the copy, so it "
-                f"was truncated or recreated: {OR_FORCE}"
+                f"partition {comparison.there.number}: the source has other messages than the "
+                f"copy, so it was truncated or recreated: {OR_FORCE}"
             )
             topic.facts = replace(topic.facts, refusal=refusal)
             return
@@ -310,7 +322,10 @@ async def _read_tails(
     """Read from these offsets, and return where the committed messages and the response end."""
     found = {}
     for partition, answer in (await link.source.fetch(offsets, 4 * SAMPLE_BYTES)).items():
-        aborts = [(one.first_offset, one.producer_id) for one in answer.aborted_transactions or ()]
+        aborts = [
+            (transaction.first_offset, transaction.producer_id)
+            for transaction in answer.aborted_transactions or ()
+        ]
         # The copier reports a batch that cannot be copied. Here it counts as unread.
         with suppress(InvalidRequest, Corrupt):
             picked = pick_committed(b"".join(answer.records), offsets[partition], aborts)
@@ -327,13 +342,13 @@ async def _add_removed_bytes(link: Link, topic: Located) -> None:
     if topic.facts.error or int(topic.facts.settings.values.get(RETENTION_BYTES, -1)) < 0:
         return
     partitions = []
-    for there, one in zip(topic.channels, topic.facts.partitions, strict=False):
-        start, removed = one.offsets.start, 0
-        if start < one.kept_from <= one.offsets.end:
+    for there, facts in zip(topic.channels, topic.facts.partitions, strict=False):
+        start, removed = facts.offsets.start, 0
+        if start < facts.kept_from <= facts.offsets.end:
             # Only a remedy depends on this, so a failure must not hold up the check.
             with suppress(InvalidRequest, Corrupt, Unavailable):
-                removed = await _estimate(link, there, start, one.kept_from, SAMPLE_BYTES)
-        partitions.append(replace(one, removed_bytes=removed))
+                removed = await _estimate(link, there, start, facts.kept_from, SAMPLE_BYTES)
+        partitions.append(replace(facts, removed_bytes=removed))
     topic.facts = replace(topic.facts, partitions=partitions)
 
 
@@ -343,17 +358,19 @@ async def _look_ahead(link: Link, topic: Located) -> None:
     known, found = topic.facts.partitions, dict[int, PartitionFacts]()
     is_limited = int(topic.facts.settings.values.get(RETENTION_BYTES, -1)) >= 0
     try:
-        for led in grouped(topic.there.partitions[len(known) :], lambda one: one.leader).values():
+        for led in grouped(
+            topic.there.partitions[len(known) :], lambda partition: partition.leader
+        ).values():
             starts = await link.source.offsets(led, EARLIEST)
             ends = await link.source.offsets(led, LATEST)
-            for one, start, end in zip(led, starts, ends, strict=True):
+            for partition, start, end in zip(led, starts, ends, strict=True):
                 offsets = Comparison(
                     start=start, stable=end, end=end, copied=0, is_added=bool(known)
                 )
                 size_bytes = await _estimate(
-                    link, one, start, end, SAMPLE_BYTES if is_limited else 1
+                    link, partition, start, end, SAMPLE_BYTES if is_limited else 1
                 )
-                found[one.number] = PartitionFacts(
+                found[partition.number] = PartitionFacts(
                     offsets=offsets, unread_below=end, size_bytes=size_bytes
                 )
     except (InvalidRequest, Corrupt, Unavailable) as error:

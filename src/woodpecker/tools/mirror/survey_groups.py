@@ -33,7 +33,7 @@ async def read_groups(
         counts: The number of partitions that each checked topic has in the source.
         channels: The partitions that exist here.
     """
-    listed = {one.name: one for one in await link.source.groups()}
+    listed = {group.name: group for group in await link.source.groups()}
     copies = await copied_keys(link, channels)
 
     async def read(name: str) -> GroupFacts:
@@ -58,7 +58,7 @@ async def read_groups(
         return replace(facts, has_copies=bool(copied))
 
     groups = await in_pool(read, sorted({*listed, *(copies or ())}), AT_ONCE)
-    return {one.name: one for one in groups}, copies is not None
+    return {group.name: group for group in groups}, copies is not None
 
 
 async def _in_source(link: Link, group: SourceGroup, counts: Mapping[str, int]) -> GroupFacts:
@@ -68,7 +68,7 @@ async def _in_source(link: Link, group: SourceGroup, counts: Mapping[str, int]) 
     # In this order, a consumer that commits and leaves is seen either as a member or by its commit.
     has_members = await source.has_members(group)
     subscribed = await subscribed_topics(source, group) if has_members else None
-    there = {key: one.offset for key, one in (await source.committed(group)).items()}
+    there = {key: committed.offset for key, committed in (await source.committed(group)).items()}
     # A group without any offset may be about to get its first ones, in any topic.
     topics = {*(name for name, _ in there), *(subscribed or ())} or counts.keys()
     keys = [(name, at) for name in sorted(counts.keys() & topics) for at in range(counts[name])]
@@ -86,16 +86,18 @@ async def _with_ours(
     link: Link, facts: GroupFacts, channels: Mapping[Key, Channel], copied: Collection[Key]
 ) -> GroupFacts:
     topics = {name for name, _ in (*facts.there, *copied)}
-    asked = {key: one for key, one in channels.items() if key[0] in topics}
+    asked = {key: channel for key, channel in channels.items() if key[0] in topics}
     if not asked:
         return facts
     ours = await link.mirrors.group(facts.name, list(asked.values()))
     return replace(
         facts,
         here={
-            key: ours.offsets[one.vcid] for key, one in asked.items() if one.vcid in ours.offsets
+            key: ours.offsets[channel.vcid]
+            for key, channel in asked.items()
+            if channel.vcid in ours.offsets
         },
-        own=frozenset(key for key, one in asked.items() if one.vcid in ours.own),
+        own=frozenset(key for key, channel in asked.items() if channel.vcid in ours.own),
         has_moved=ours.has_moved,
         is_followed=ours.is_followed,
     )

@@ -64,7 +64,7 @@ async def all_manifests(env: Environment) -> list[Manifest]:
     found: list[Manifest] = []
     start_after = ""
     while page := await env.catalog.store.list(keys.LOGS, start_after=start_after):
-        found += [records.decode_manifest(one.value, where=one.key) for one in page]
+        found += [records.decode_manifest(record.value, where=record.key) for record in page]
         start_after = page[-1].key
     return found
 
@@ -80,16 +80,20 @@ async def find_old_logs(
     known = {log_id for manifest in manifests for log_id in known_ids(manifest)}
     journals = await Journals.load(env, count)
     on_nodes = {log_id for log_id, name in with_data.items() if name}
-    living = [one for one in manifests if not one.is_tombstone]
-    unnoted = [one for one in living if one.log_id not in named]
+    living = [manifest for manifest in manifests if not manifest.is_tombstone]
+    unnoted = [manifest for manifest in living if manifest.log_id not in named]
     if not is_shared:
         nameless = sorted(with_data.keys() - named.keys() - known)
         unnoted += [_guess(env, log_id, None, with_data[log_id]) for log_id in nameless]
     are_possible = await may_have_had_journals(env, journals, unnoted)
-    unknown = {one.log_id for one in unnoted} if are_possible else set()
+    unknown = {manifest.log_id for manifest in unnoted} if are_possible else set()
     checks = _Checks(env, findings, journals, on_nodes, unknown, accept_loss=accept_loss)
     verdicts = await in_pool(checks.is_stale, living, LOGS_AT_ONCE)
-    old = [OldLog(one, is_new=False) for one, bad in zip(living, verdicts, strict=True) if bad]
+    old = [
+        OldLog(manifest, is_new=False)
+        for manifest, bad in zip(living, verdicts, strict=True)
+        if bad
+    ]
     for log_id in sorted({*with_data, *named} - known):
         noted = await read_note(env, named[log_id]) if log_id in named else None
         if noted is not None and await checks.is_stale(noted, named[log_id]):
@@ -107,7 +111,7 @@ async def find_old_logs(
     if is_old and unnoted and not (unknown or journals.are_counted):
         findings.warnings.append(NO_TRACE)
     old += checks.doubtful(old, is_old=is_old)
-    old = [one._replace(may_use_journals=one.manifest.log_id in unknown) for one in old]
+    old = [log._replace(may_use_journals=log.manifest.log_id in unknown) for log in old]
     return await _without_losers(env, old)
 
 
@@ -152,7 +156,7 @@ class _Checks:
         kind, storage = search.locations[0]
         if kind is Kind.FILE and keeper_of(self._env, kind, storage) is None:
             self._cannot_check(manifest)
-        elif manifest.deleting or any(one.kind == notes.DELETED for one in search.notes):
+        elif manifest.deleting or any(key.kind == notes.DELETED for key in search.notes):
             return False
         elif search.has_journals or is_unknown:
             log, has_used = OldLog(manifest, is_new=bool(note)), search.has_journals
@@ -167,14 +171,16 @@ class _Checks:
 
         Journals that are merely down must not close a log while nothing else suggests old metadata.
         """
-        found, taken = [], {one.manifest.log_id for one in stale}
+        found, taken = [], {old_log.manifest.log_id for old_log in stale}
         for log, is_refused in self._unanswered:
             if not (is_old or (is_refused and self._accept_loss)):
                 self._cannot_check(log.manifest)
             elif log.manifest.log_id not in taken:
                 found.append(log)
         if is_old:
-            found += [one for one in self._uncounted if one.manifest.log_id not in taken]
+            found += [
+                old_log for old_log in self._uncounted if old_log.manifest.log_id not in taken
+            ]
         elif self._uncounted:
             self._findings.unknown.append(UNLISTED)
         return found
@@ -194,11 +200,11 @@ async def is_placeholder(env: Environment, manifest: Manifest) -> bool:
 
 async def _without_losers(env: Environment, logs: list[OldLog]) -> list[OldLog]:
     """Leave out the placeholders whose names other logs claim."""
-    claimed = {one.manifest.name for one in logs if one.is_new}
+    claimed = {log.manifest.name for log in logs if log.is_new}
     return [
-        one
-        for one in logs
-        if one.manifest.name not in claimed or not await is_placeholder(env, one.manifest)
+        log
+        for log in logs
+        if log.manifest.name not in claimed or not await is_placeholder(env, log.manifest)
     ]
 
 

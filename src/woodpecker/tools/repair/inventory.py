@@ -54,7 +54,7 @@ async def take_inventory(env: Environment, manifest: Manifest) -> Inventory:
     for kind in (Kind.FILE, Kind.QUORUM):
         if (keeper := keeper_of(env, kind, manifest.storages[manifest.storage])) is not None:
             survey, segments = await keeper.discover(manifest.log_id, first)
-            found.copies += [replace(one, storage=manifest.storage) for one in segments]
+            found.copies += [replace(segment, storage=manifest.storage) for segment in segments]
             found.last_id = max(found.last_id, survey.floor - 1)
             if survey.last is not None:
                 found.last_id = max(found.last_id, survey.last)
@@ -84,7 +84,9 @@ async def _search_bucket(
             if key.segment_id >= first:
                 wanted.append(info)
     described = await in_pool(lambda info: _describe(objects, info), wanted, READS_AT_ONCE)
-    found.copies += [replace(one, storage=storage) for one in described if one is not None]
+    found.copies += [
+        replace(segment, storage=storage) for segment in described if segment is not None
+    ]
 
 
 async def _describe(objects: ObjectStore, info: ObjectInfo) -> Segment | None:

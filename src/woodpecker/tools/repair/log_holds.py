@@ -70,9 +70,9 @@ class Journals:
     async def load(cls, env: Environment, count: int | None = None) -> Journals:
         """Read the notes and the records. Raises: InvalidRequest: ``count`` is too low."""
         are_all_noted, noted = await are_all_journals_noted(env), await noted_journals(env)
-        records = [one.record for one in await NodeRecords(env.catalog.store, env.runtime).all()]
-        known = {one.node for one in expected_journals(noted, records)}
-        known -= {one.node for one in records if is_retired(one)}
+        records = [node.record for node in await NodeRecords(env.catalog.store, env.runtime).all()]
+        known = {journal.node for journal in expected_journals(noted, records)}
+        known -= {record.node for record in records if is_retired(record)}
         if count is not None and count < len(known):
             raise InvalidRequest(
                 f"--journals must be at least {len(known)}, because the store has the journals of "
@@ -96,7 +96,7 @@ class Journals:
         """
         expected = self.expected if log.awaited is None else log.awaited
         # One that has only just registered may not have been asked.
-        silent = {one.node for one in self._records if not is_retired(one)} - set(answered)
+        silent = {record.node for record in self._records if not is_retired(record)} - set(answered)
         return missing_journals(
             expected,
             self._records,
@@ -117,8 +117,10 @@ class Journals:
 
     async def give_up(self) -> None:
         """Delete the notes of those that have not returned, so that no later repair waits for them."""
-        registered = {one.node for one in self._records}
-        if gone := [notes.journal(one) for one in self.expected if one.node not in registered]:
+        registered = {record.node for record in self._records}
+        if gone := [
+            notes.journal(member) for member in self.expected if member.node not in registered
+        ]:
             await self._env.adapters.objects("").delete(gone)
 
 
@@ -168,7 +170,7 @@ async def _announce(env: Environment, name: str) -> None:
 async def _announced(env: Environment) -> list[str]:
     found, start_after = list[str](), ""
     while page := await env.catalog.store.list(keys.HOLDS, start_after=start_after):
-        found += [one.key for one in page if serial_in(one).number]
+        found += [record.key for record in page if serial_in(record).number]
         start_after = page[-1].key
     return [key.removeprefix(keys.HOLDS) for key in found]
 
@@ -185,7 +187,7 @@ async def _hold_on(env: Environment, name: str) -> RecoveryHold | None:
         command = "woodpecker repair --yes --journals COUNT"
         return RecoveryHold(kind="journals", log=name, text=text, command=command)
     if log.awaits_journals:
-        who = ", ".join(sorted({one.node for one in log.awaited or ()}))
+        who = ", ".join(sorted({member.node for member in log.awaited or ()}))
         text = (
             f"Log {name!r} is closed until its journals have answered. Start "
             f"{who or 'all members or LogStore nodes'} with their --dir, and repair again. If "

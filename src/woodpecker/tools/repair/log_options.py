@@ -22,7 +22,7 @@ async def last_settings(
 
     The last note of options is not always that one, because older versions note only moves and trims.
     """
-    others = [one.key for one in listed if one.kind not in (notes.OPTIONS, notes.DELETED)]
+    others = [note.key for note in listed if note.kind not in (notes.OPTIONS, notes.DELETED)]
     objects = env.adapters.objects("")
     dated = [(info.modified_ms, key) for key in others if (info := await objects.head(key))]
     found = [noted for _, key in sorted(dated) if (noted := await read_note(env, key))]

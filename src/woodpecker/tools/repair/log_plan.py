@@ -57,11 +57,11 @@ async def plan_log(
     """Plan a log's repair. Raises: Corrupt, Unavailable: acknowledged entries may be missing."""
     search = await env.staleness.search(old)
     base = await _with_notes(env, old, search)
-    if any(one.stage is Stage.DELETED for one in search.found):
+    if any(evidence.stage is Stage.DELETED for evidence in search.found):
         return LogPlan(base=base, is_deleted=True)
     found = await take_inventory(env, base)
     given_up = []
-    has_used = search.has_journals or any(one.kind is Kind.QUORUM for one in found.copies)
+    has_used = search.has_journals or any(segment.kind is Kind.QUORUM for segment in found.copies)
     if has_used or may_use_journals or old.awaits_journals:
         given_up = await _check_journals(
             env, old, found, count, has_used=has_used, accept_loss=accept_loss
@@ -72,10 +72,10 @@ async def plan_log(
     plan = LogPlan(base=base, links=links, given_up=given_up)
     plan.base = replace(
         base,
-        segments=tuple(one for one in base.segments if one.sealed is not None),
+        segments=tuple(segment for segment in base.segments if segment.sealed is not None),
         next_segment_id=max(base.next_segment_id, found.last_id + 1),
         awaited=None,
-        epoch=max([base.epoch, settings.epoch, *(one.epoch for one in found.copies)]),
+        epoch=max([base.epoch, settings.epoch, *(segment.epoch for segment in found.copies)]),
     )
     if unreached := await _unreached(env, base, search, found):
         text = f"log {old.name!r} may have more entries in {unreached}"
@@ -131,7 +131,7 @@ async def _unreached(env: Environment, base: Manifest, search: Search, found: In
     if Kind.FILE in kinds and keeper_of(env, Kind.FILE, storage) is None:
         return "its writer's --buffer"
     last = base.open_segment
-    if last and last.kind is Kind.FILE and all(one.id < last.id for one in found.copies):
+    if last and last.kind is Kind.FILE and all(segment.id < last.id for segment in found.copies):
         source = env.source(base, last)
         try:
             with suppress(NotFound, Corrupt):
@@ -149,7 +149,7 @@ async def _with_notes(env: Environment, manifest: Manifest, search: Search) -> M
     if manifest.awaits_journals and (first := await read_note(env, name_key)):
         # Closing the log had to lower the trim point of this note.
         manifest = replace(manifest, trim_point=max(manifest.trim_point, first.trim_point))
-    for note in sorted(search.notes, key=lambda one: one.first_segment):
+    for note in sorted(search.notes, key=lambda key: key.first_segment):
         if note.kind == notes.DELETED or (noted := await read_note(env, note.key)) is None:
             continue
         if note.kind == notes.IMPORTED and manifest.deleting:
@@ -175,11 +175,11 @@ async def _with_notes(env: Environment, manifest: Manifest, search: Search) -> M
 
 def _copies(manifest: Manifest, found: Inventory) -> list[Segment]:
     """Return the copies that exist, each after the manifest's own description of it."""
-    ends = {one.id: one.end for one in found.copies if one.sealed is None}
+    ends = {segment.id: segment.end for segment in found.copies if segment.sealed is None}
     known = [
-        replace(one, end=one.end or ends[one.id])
-        for one in manifest.segments
-        if one.sealed is None and one.id in ends
+        replace(segment, end=segment.end or ends[segment.id])
+        for segment in manifest.segments
+        if segment.sealed is None and segment.id in ends
     ]
     return [*known, *found.copies]
 
@@ -197,7 +197,7 @@ async def _find_start(env: Environment, plan: LogPlan, found: Inventory) -> str:
     except NotFound as error:
         raise Corrupt(f"log {base.name!r} lacks a page: {error}", where=base.name) from error
     anchor = base.anchor
-    if (first := first or next((one.segment for one in plan.links), None)) is None:
+    if (first := first or next((link.segment for link in plan.links), None)) is None:
         if base.next_seq > anchor.seq:
             anchor = Anchor(
                 first_segment=base.next_segment_id,

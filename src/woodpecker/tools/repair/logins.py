@@ -74,7 +74,7 @@ def _withdrawals(before: Rules, after: Rules) -> Iterator[str]:
 async def check_users(env: Environment) -> Findings:
     """Report a problem if old metadata may have access that nothing confirms [C1013]."""
     rules = await _access(env).load()
-    is_known = not (rules.users or rules.groups) and all(one.is_deny for one in rules.acls)
+    is_known = not (rules.users or rules.groups) and all(acl.is_deny for acl in rules.acls)
     return Findings(problems=[] if is_known or await notes_of(env).access() else [UNCONFIRMED])
 
 

@@ -27,10 +27,10 @@ async def relist_snapshots(env: Environment, manifest: Manifest, *, dry_run: boo
     findings, objects = Findings(), LogObjects(env, manifest.name, manifest.log_id)
     if manifest.deleting or not manifest.trim_point:
         return findings
-    sizes = {one.name: one.size for one in await objects.list(snapshots.OBJECT_PREFIX)}
+    sizes = {obj.name: obj.size for obj in await objects.list(snapshots.OBJECT_PREFIX)}
     for replica, found in snapshots.newest_complete(sizes, PART_BYTES).items():
         prefix = snapshots.prefix_of(replica)
-        if any(one.startswith(prefix) and one.endswith(HEAD) for one in sizes):
+        if any(stored.startswith(prefix) and stored.endswith(HEAD) for stored in sizes):
             continue  # it is the replica of a channel
         name = snapshots.CURSOR_PREFIX + replica
         cursor = (await cursors_of(env).load(manifest.log_id, name)).cursor
@@ -58,8 +58,8 @@ async def relist_for_channels(
         log = SnapshotLog(env, manifest.name, manifest.log_id)
         heads = await log.stored_heads()
         # A name whose list belongs to another channel keeps that list.
-        listings = {one.owner.name: Listing(owner=one.owner) for one in heads}
-        listings |= {one.owner.name: one for one in await log.listings()}
+        listings = {head.owner.name: Listing(owner=head.owner) for head in heads}
+        listings |= {existing.owner.name: existing for existing in await log.listings()}
         for listing in listings.values():
             channels = channels or await _channels_if_readable(env)
             findings.add(await _relist_one(log, listing, heads, channels, dry_run=dry_run))
@@ -80,8 +80,12 @@ async def _relist_one(
     # On a running store, a saver may have replaced the list since it was read.
     if await can_start(log, listing, channels) or await log.kept(owner) != listing.kept:
         return Findings()
-    unlisted = [one for one in heads if one.owner == owner and one.snapshot not in listing.kept]
-    for head in sorted(unlisted, key=lambda one: one.snapshot.seq, reverse=True):
+    unlisted = [
+        candidate
+        for candidate in heads
+        if candidate.owner == owner and candidate.snapshot not in listing.kept
+    ]
+    for head in sorted(unlisted, key=lambda candidate: candidate.snapshot.seq, reverse=True):
         if await is_usable(log, head, channels):
             if not dry_run:
                 await log.swap(owner, listing.kept, (head.snapshot,))

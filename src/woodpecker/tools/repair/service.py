@@ -158,14 +158,14 @@ async def repair_service(
     # The new term alone exceeds every leader epoch. A later repair finds it in the logs, but could
     # not know what a lost record has added to it.
     channels = {
-        name: replace(keeping_age(_protected(one, protected), survey.defaults), epoch=0)
-        for name, one in (survey.before | survey.channels).items()
+        name: replace(keeping_age(_protected(record, protected), survey.defaults), epoch=0)
+        for name, record in (survey.before | survey.channels).items()
     }
 
     async def store_channel(name: str) -> None:
         await _put(records, codec.VCHANNELS.key(name), channels[name])
 
-    changed = [name for name, one in channels.items() if one != survey.before.get(name)]
+    changed = [name for name, channel in channels.items() if channel != survey.before.get(name)]
     await in_pool(store_channel, changed, RECORDS_AT_ONCE)
     findings = _findings(survey)
     findings.unknown += await _store_settings(records, survey)
@@ -222,8 +222,8 @@ async def _put(records: StreamRecords, key: codec.Key[R], record: R) -> None:
 
 async def _fence(env: Environment, records: StreamRecords, survey: Survey) -> int:
     """Skip all epochs, terms and ids that the lost metadata may have given out [C130]."""
-    terms = [one.term for one in survey.logs.values()]
-    terms += [one.term for one in survey.pchannels.values()]
+    terms = [log.term for log in survey.logs.values()]
+    terms += [pchannel.term for pchannel in survey.pchannels.values()]
     if coordinator := (await records.load(codec.COORDINATOR)).record:
         terms.append(coordinator.epoch)
     holders = holders_of(survey.layout)
@@ -234,7 +234,7 @@ async def _fence(env: Environment, records: StreamRecords, survey: Survey) -> in
     await _put(records, codec.COORDINATOR, CoordinatorRecord(epoch=term, holder=NOBODY, address=""))
 
     stored = ((await records.load(codec.FEATURES)).record or Features()).level
-    level = max([stored, *(one.level for one in survey.logs.values())])
+    level = max([stored, *(log.level for log in survey.logs.values())])
     if level > stored:
         await _put(records, codec.FEATURES, Features(level=level))
     if level >= CATALOG_SNAPSHOT:
@@ -311,16 +311,16 @@ def _changes(survey: Survey) -> Iterator[str]:
         yield f"the split of {split.cession.parent} into {split.cession.child} is recovered"
     for name in sorted(survey.checkpoints):
         yield f"pchannel {name} continues from its newest checkpoint"
-    for name, one in survey.channels.items():
+    for name, channel in survey.channels.items():
         before = survey.before.get(name)
-        count = f"{one.partitions} partition{'s' * (one.partitions > 1)}"
-        if one.topic:
+        count = f"{channel.partitions} partition{'s' * (channel.partitions > 1)}"
+        if channel.topic:
             continue
-        if one.state is Life.DELETED:
+        if channel.state is Life.DELETED:
             yield f"topic {name!r} has been deleted, so its record is removed"
-        elif one.vcid in survey.generated:
-            yield f"a partition in {one.pchannel} whose name is taken becomes topic {name!r}"
-        elif before is None or (before.vcid, before.topic) != (one.vcid, ""):
+        elif channel.vcid in survey.generated:
+            yield f"a partition in {channel.pchannel} whose name is taken becomes topic {name!r}"
+        elif before is None or (before.vcid, before.topic) != (channel.vcid, ""):
             yield f"topic {name!r} is recovered with {count}"
         else:
             yield f"topic {name!r} gets the settings that its logs apply, and has {count}"

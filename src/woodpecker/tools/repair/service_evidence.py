@@ -27,7 +27,7 @@ async def examine_service(env: Environment) -> tuple[Survey, bool]:
         return first, False
     await env.runtime.sleep_ms(PAUSE_MS)
     second = await _survey(env)
-    second.problems = [one for one in second.problems if one in first.problems]
+    second.problems = [problem for problem in second.problems if problem in first.problems]
     return second, not suspected.isdisjoint(_differences(second))
 
 
@@ -37,16 +37,21 @@ async def _survey(env: Environment) -> Survey:
 
 
 def _differences(survey: Survey) -> set[Hashable]:
-    used = {one.name for log in survey.logs.values() for one in log.partitions if not one.is_empty}
+    used = {
+        partition.name
+        for log in survey.logs.values()
+        for partition in log.partitions
+        if not partition.is_empty
+    }
     return {
         # The coordinator writes the record of a child only after the split.
         *(name for name in survey.new_pchannels if survey.logs[name].is_used),
-        *(one.log_id for one in survey.layout.splits[len(survey.old_layout.splits) :]),
+        *(split.log_id for split in survey.layout.splits[len(survey.old_layout.splits) :]),
         *survey.checkpoints.items(),
         *(
-            (survey.before.get(name), one)
-            for name, one in survey.channels.items()
-            if not _is_under_way(survey, one, used)
+            (survey.before.get(name), channel)
+            for name, channel in survey.channels.items()
+            if not _is_under_way(survey, channel, used)
         ),
     }
 

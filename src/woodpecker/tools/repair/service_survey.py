@@ -81,7 +81,9 @@ async def survey_service(env: Environment) -> Survey:
     """Fold every log of the service, and write nothing. Raises: Unavailable, InvalidRequest."""
     records = StreamRecords(env.catalog.store, env.runtime)
     survey = Survey(manifests=await service_manifests(env))
-    survey.pchannels = {n: one.record for n, one in (await records.all(codec.PCHANNELS)).items()}
+    survey.pchannels = {
+        n: pchannel.record for n, pchannel in (await records.all(codec.PCHANNELS)).items()
+    }
     notes = notes_of(env)
     survey.noted = await notes.settings() or SettingsNote()
     survey.defaults = safe_defaults(survey.noted, notes.stamps.keys)
@@ -93,7 +95,9 @@ async def survey_service(env: Environment) -> Survey:
             await _read_log(env, records, survey, name)
         except Unavailable as error:
             unsealed = [
-                one for one in manifest.segments if one.kind is Kind.QUORUM and not one.sealed
+                segment
+                for segment in manifest.segments
+                if segment.kind is Kind.QUORUM and not segment.sealed
             ]
             if not unsealed:
                 raise
@@ -114,7 +118,9 @@ async def survey_service(env: Environment) -> Survey:
     survey.problems, survey.has_nameless = survey.problems + nameless, bool(nameless)
     survey.old_layout = await load_layout(records)
     _add_logs(survey)
-    survey.before = {n: one.record for n, one in (await records.all(codec.VCHANNELS)).items()}
+    survey.before = {
+        n: channel.record for n, channel in (await records.all(codec.VCHANNELS)).items()
+    }
     _add_channels(survey)
     return survey
 
@@ -122,9 +128,9 @@ async def survey_service(env: Environment) -> Survey:
 async def _under(env: Environment, prefix: str) -> AsyncIterator[Manifest]:
     start_after = ""
     while page := await env.catalog.store.list(keys.LOGS + prefix, start_after=start_after):
-        for one in page:
+        for record in page:
             with suppress(NotFound):
-                yield await env.catalog.read(keys.parse_manifest(one.key))
+                yield await env.catalog.read(keys.parse_manifest(record.key))
         start_after = page[-1].key
 
 
@@ -132,9 +138,9 @@ async def service_manifests(env: Environment) -> dict[str, Manifest]:
     """Return the manifests of the service's logs, by the names of their pchannels."""
     # A user's log may have such a name too.
     return {
-        one.name.removeprefix(log_of("")): one
-        async for one in _under(env, log_of("p"))
-        if may_be_used(one.name) and one.options.timestamps == "exact"
+        manifest.name.removeprefix(log_of("")): manifest
+        async for manifest in _under(env, log_of("p"))
+        if may_be_used(manifest.name) and manifest.options.timestamps == "exact"
     }
 
 
@@ -149,8 +155,8 @@ async def is_nameless(env: Environment, name: str) -> bool:
 async def _nameless_logs(env: Environment) -> list[str]:
     """Describe the service's logs that came back under generated names."""
     problems = []
-    async for one in _under(env, "recovered-"):
-        log = Log(env, one.name, one.log_id)
+    async for manifest in _under(env, "recovered-"):
+        log = Log(env, manifest.name, manifest.log_id)
         if await _holds_channels(env, log):
             problems.append(
                 f"log {log.name!r} holds channels, but an earlier release created it, and only the "
@@ -173,7 +179,7 @@ async def _read_log(env: Environment, records: StreamRecords, survey: Survey, na
     manifest = survey.manifests[name]
     log = Log(env, manifest.name, manifest.log_id)
     record = (await records.load(codec.CHECKPOINTS.key(log.log_id))).record or CheckpointsRecord()
-    there = [one.name for one in await log.objects.list(checkpoints.PREFIX)]
+    there = [obj.name for obj in await log.objects.list(checkpoints.PREFIX)]
     earliest, tail = await log.earliest(), await acknowledged_tail(env, log.name, log.log_id)
 
     def is_usable(object_name: str) -> bool:
@@ -187,7 +193,11 @@ async def _read_log(env: Environment, records: StreamRecords, survey: Survey, na
         fold = await checkpoints.load_checkpoint(records, log, env.runtime)
     else:
         usable = filter(is_usable, reversed(there))
-        refs = [ref for one in usable if (ref := await checkpoints.examine(log, one, env.runtime))]
+        refs = [
+            ref
+            for candidate in usable
+            if (ref := await checkpoints.examine(log, candidate, env.runtime))
+        ]
         fold = await checkpoints.read_checkpoint(log, refs[0], env.runtime) if refs else Fold()
     await checkpoints.fold_rest(log, fold, max(tail, fold.next_seq), checkpoints.ReplayProgress())
     if not is_current:
@@ -196,7 +206,7 @@ async def _read_log(env: Environment, records: StreamRecords, survey: Survey, na
             reserve=tuple(refs[checkpoints.KEPT :]),
             has_archive=record.has_archive or has_archive(fold),
         )
-    origin = next((one for one in survey.noted.splits if one.cession.child == name), None)
+    origin = next((split for split in survey.noted.splits if split.cession.child == name), None)
     if fold.parent:
         with suppress(NotFound):
             origin = decode_origin(await log.objects.get(ORIGIN), where=f"{log.name} {ORIGIN}")
@@ -237,4 +247,6 @@ def _add_channels(survey: Survey) -> None:
         return is_alive and log is not None and log.table.is_retired(record.vcid)
 
     after = recovering.recovered(survey.before, found, is_gone)
-    survey.channels = {n: one for n, one in sorted(after.items()) if one != survey.before.get(n)}
+    survey.channels = {
+        n: record for n, record in sorted(after.items()) if record != survey.before.get(n)
+    }

@@ -94,7 +94,7 @@ async def plan_repair(
     for log in logs:
         findings.add(await _plan_one(env, log, accept_loss=accept_loss, count=journals))
     names = {log.manifest.name for log in logs}
-    current = [one for one in await all_manifests(env) if one.name not in names]
+    current = [other for other in await all_manifests(env) if other.name not in names]
     for manifest in current:
         findings.add(await relist_snapshots(env, manifest, dry_run=True))
     findings.add(await relist_for_channels(env, current, dry_run=True))
@@ -193,7 +193,7 @@ async def _plan_one(
 
 
 def _with_losses(change: str, plan: LogPlan) -> Findings:
-    warnings = [f"--accept-loss may lose acknowledged entries: {one}" for one in plan.given_up]
+    warnings = [f"--accept-loss may lose acknowledged entries: {loss}" for loss in plan.given_up]
     return Findings(changes=[change], unknown=plan.given_up, warnings=warnings)
 
 

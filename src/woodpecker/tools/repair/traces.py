@@ -57,10 +57,10 @@ async def may_have_had_journals(
 async def _ends_in_journals(env: Environment, log: Manifest) -> bool:
     """Whether the last segment lacks both the padding of a file and the end mark of objects."""
     found = await take_inventory(env, log)
-    last = [one for one in found.copies if one.id == found.last_id]
+    last = [segment for segment in found.copies if segment.id == found.last_id]
     if not last or found.last_id == found.last_filled or found.last_id < log.next_segment_id:
         return False
-    return all(one.is_rewritten and one.kind is Kind.OBJECT for one in last)
+    return all(segment.is_rewritten and segment.kind is Kind.OBJECT for segment in last)
 
 
 async def sign_of_other_metadata(env: Environment) -> str:

@@ -22,7 +22,9 @@ async def check_gap(
     """
     if last_listed <= count:
         return
-    missing, last = (keys.block(ref.log_id, ref.segment.id, one) for one in (count, last_listed))
+    missing, last = (
+        keys.block(ref.log_id, ref.segment.id, number) for number in (count, last_listed)
+    )
     try:
         data, _ = await objects.get(last, start=0, length=HEADER_BYTES)
         header = parse_header(data, where=last)

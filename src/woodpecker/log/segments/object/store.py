@@ -141,12 +141,14 @@ class ObjectSegments:
         Of a block without facts, only the header is read.
         """
 
-        async def one(number: int) -> BlockFacts | None:
+        async def facts_of(number: int) -> BlockFacts | None:
             if not (await self._read_header(ref, number)).has_facts:
                 return None
             return (await self._read_block(ref, number)).facts()
 
-        loads = (PrefetchLoad(size_bytes=0, start=partial(one, number)) for number in range(count))
+        loads = (
+            PrefetchLoad(size_bytes=0, start=partial(facts_of, number)) for number in range(count)
+        )
         reads = in_order(self._runtime, loads, max_loads=READS_AT_ONCE, max_bytes=0)
         async with closing(reads):
             return [facts async for facts in reads if facts is not None]

@@ -136,7 +136,7 @@ async def confirm_acknowledged(copies: Copies, runtime: Runtime) -> tuple[int, i
             for answer in asyncio.as_completed(asking):
                 await answer
                 bound = rules.acknowledged_at_most(members, acks, reports)
-                goal = min((one for one in (goal, bound) if one is not None), default=None)
+                goal = min((limit for limit in (goal, bound) if limit is not None), default=None)
                 if goal is None:
                     continue
                 fullest = max(reports, key=lambda index: reports[index].synced)

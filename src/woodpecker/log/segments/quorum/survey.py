@@ -69,7 +69,7 @@ class Census:
             where="the journal of a LogStore node",
             last=max((copy.segment_id for _, copy in self._copies), default=None),
             floor=self._floor,
-            answered=tuple(one.node for one in members if one.node not in self._silent),
+            answered=tuple(member.node for member in members if member.node not in self._silent),
             silent=tuple(sorted(self._silent)),
             is_conclusive=len(self._silent) <= HARMLESS < len(members),
         )

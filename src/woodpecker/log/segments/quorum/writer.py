@@ -271,8 +271,8 @@ class QuorumSegmentWriter:
 
     def _acknowledge(self, number: int) -> None:
         """Complete the futures of all blocks up to ``number``, which are now confirmed."""
-        for each in range(self._resolved + 1, number + 1):
-            block = self._blocks[each]
+        for block_number in range(self._resolved + 1, number + 1):
+            block = self._blocks[block_number]
             self._open_bytes -= len(block.buffer)
             self.visible_seq = block.end_seq
             if not block.future.done():

@@ -113,7 +113,7 @@ class Mirrors:
         """Return the partitions of a topic in order. Raises: NotFound: it was deleted."""
         names = [partition_name(topic.name, at) for at in range(topic.partitions)]
         reply = await ask_coordinator(self._env, Locate(names=names), f"find {topic.name!r}")
-        found = {one.name: one for one in reply.channels}
+        found = {channel.name: channel for channel in reply.channels}
         if len(found) < len(names) or found[topic.name].vcid != topic.vcid:
             raise NotFound(f"topic {topic.name!r} was deleted")
         return [found[name] for name in names]
@@ -156,7 +156,7 @@ class Mirrors:
     async def describe(self, partitions: Sequence[Channel]) -> list[MirroredPartition]:
         """Return the state of each partition. Raises: NotFound: one was deleted."""
         found = await self._ask_leaders(
-            [(one, one.vcid) for one in partitions],
+            [(channel, channel.vcid) for channel in partitions],
             lambda pchannel, vcids: DescribeMirrored(pchannel=pchannel, vcids=vcids),
             "describe mirrored partitions",
         )
@@ -178,7 +178,7 @@ class Mirrors:
             Corrupt: a batch that has to be cut is damaged.
         """
         return await self._ask_leaders(
-            [(partition, await _without_overlap(one)) for partition, one in ranges],
+            [(partition, await _without_overlap(copied)) for partition, copied in ranges],
             lambda pchannel, own: AppendMirrored(pchannel=pchannel, ranges=own),
             "append to mirrored partitions",
             changes=True,
@@ -222,7 +222,7 @@ class Mirrors:
 
     async def group(self, name: str, partitions: Sequence[Channel]) -> GroupCopy:
         """Return a group's offsets here in these partitions."""
-        asked = [CopiedOffset(name=one.name, vcid=one.vcid) for one in partitions]
+        asked = [CopiedOffset(name=partition.name, vcid=partition.vcid) for partition in partitions]
         return await self._commit(name, asked)
 
     async def copied_groups(self, partitions: Sequence[Channel]) -> dict[str, Sequence[int]]:
@@ -231,7 +231,7 @@ class Mirrors:
         Raises:
             InvalidRequest: the servers are of a release that cannot list them.
         """
-        asked = [CopiedOffset(name=one.name, vcid=one.vcid) for one in partitions]
+        asked = [CopiedOffset(name=partition.name, vcid=partition.vcid) for partition in partitions]
 
         async def ask(home: int) -> CopiedGroups:
             request = ListCopiedGroups(pchannel=f"p{home}", partitions=asked)
@@ -239,7 +239,7 @@ class Mirrors:
 
         first = await ask(0)
         replies = [first, *await together(ask, range(1, first.homes))]
-        return {one.name: one.vcids for reply in replies for one in reply.groups}
+        return {group.name: group.vcids for reply in replies for group in reply.groups}
 
     async def commit(
         self,
@@ -265,20 +265,23 @@ class Mirrors:
             CopiedOffset(
                 name=partition.name,
                 vcid=partition.vcid,
-                offset=one.offset,
-                metadata=one.metadata,
+                offset=offset.offset,
+                metadata=offset.metadata,
                 expected=seen.offsets.get(partition.vcid, -1),
             )
-            for partition, one in offsets
+            for partition, offset in offsets
         ]
         asked += [
             CopiedOffset(
-                name=one.name, vcid=one.vcid, expected=seen.offsets[one.vcid], is_deleted=True
+                name=channel.name,
+                vcid=channel.vcid,
+                expected=seen.offsets[channel.vcid],
+                is_deleted=True,
             )
-            for one in deleted
+            for channel in deleted
         ]
         found = await self._commit(seen.name, asked, subscribes=subscribes)
-        named = {one.vcid for one in asked}
+        named = {offset.vcid for offset in asked}
         others = {vcid: offset for vcid, offset in seen.offsets.items() if vcid not in named}
         return replace(found, offsets={**others, **found.offsets}, own=seen.own - named | found.own)
 
@@ -295,11 +298,15 @@ class Mirrors:
             self._homes = reply.homes
             if home == home_of(group, reply.homes):
                 # Earlier releases report only whether the group has moved.
-                own = (one.vcid for one in reply.offsets if reply.has_moved and not one.is_copy)
+                own = (
+                    offset.vcid
+                    for offset in reply.offsets
+                    if reply.has_moved and not offset.is_copy
+                )
                 return GroupCopy(
                     name=group,
                     has_moved=reply.has_moved,
-                    offsets={one.vcid: one.offset for one in reply.offsets},
+                    offsets={offset.vcid: offset.offset for offset in reply.offsets},
                     is_followed=reply.is_followed or not reply.has_moved,
                     own=frozenset(own),
                 )

@@ -93,7 +93,7 @@ async def ask_coordinator(
                 routing.lead(address)
                 return reply
         if not routing.is_anybody_there:
-            routing.is_anybody_there = any(one.reason != NOBODY for one in refused.values())
+            routing.is_anybody_there = any(refusal.reason != NOBODY for refusal in refused.values())
         attempt += 1
         await env.runtime.sleep_ms(max(pause_ms(attempt, env.runtime.random()), met.after_ms))
         raise Refused(met)

@@ -52,7 +52,11 @@ class Moves:
         served = set(filter(self._routing.owner, self._routing.map.entries))
         known = self._served | self._began_ms.keys()
         # The partitions of a log that was just split off are between two leaders too.
-        children = {one.child for one in self._routing.map.holders.cessions if one.parent in known}
+        children = {
+            cession.child
+            for cession in self._routing.map.holders.cessions
+            if cession.parent in known
+        }
         moving = (known | children) - served
         self._began_ms = {name: self._began_ms.get(name, now_ms) for name in sorted(moving)}
         self._served = served
@@ -98,7 +102,8 @@ class FirstLeaders:
         """Return the names under which the map shows the logs that nobody serves."""
         owners = [*map(self._routing.owner, self._routing.map.entries)] or [None]
         return {
-            "" if one is None else one.node
-            for one in owners
-            if one is None or (one.node == self._node and one.incarnation != self._incarnation)
+            "" if owner is None else owner.node
+            for owner in owners
+            if owner is None
+            or (owner.node == self._node and owner.incarnation != self._incarnation)
         }

@@ -101,9 +101,11 @@ class Routing:
         """Return the log that has a partition now, given any log that had it before [C200]."""
         # A restore can undo a split, and a later split can give the child's name to other partitions.
         if len(self._cessions) > len(self.map.holders.cessions):
-            for one in reversed(self._cessions):
-                if one.child == pchannel and (one.covers(vcid) or pchannel not in self.map.entries):
-                    pchannel = one.parent
+            for cession in reversed(self._cessions):
+                if cession.child == pchannel and (
+                    cession.covers(vcid) or pchannel not in self.map.entries
+                ):
+                    pchannel = cession.parent
         return self.map.holders.of(pchannel, vcid)
 
     def candidates(self) -> Iterator[str]:
@@ -114,7 +116,9 @@ class Routing:
     def in_turn(self) -> Iterator[str]:
         """Yield each candidate once. A leader that is named meanwhile comes next."""
         tried: set[str] = set()
-        while address := next((one for one in self.candidates() if one not in tried), ""):
+        while address := next(
+            (candidate for candidate in self.candidates() if candidate not in tried), ""
+        ):
             tried.add(address)
             yield address
 

@@ -125,7 +125,7 @@ class QueueAdmin:
             raise InvalidRequest(f"a subscription name must be a non-empty str, not {name!r}")
         infos = await self._layout.current()
         lists = await asyncio.gather(*(self._admin_of(info).queues(name) for info in infos))
-        found = [(info, one) for info, ones in zip(infos, lists, strict=True) for one in ones]
+        found = [(info, report) for info, ones in zip(infos, lists, strict=True) for report in ones]
         if found:
             return found
         first = self._layout.first

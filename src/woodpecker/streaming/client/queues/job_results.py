@@ -142,7 +142,7 @@ def reason_of(error: BaseException) -> str:
     """Describe a failure for its dead letter. A group is described by the exceptions inside it."""
     if isinstance(error, JobFailed):
         return str(error)
-    texts = ("".join(traceback.format_exception_only(one)).strip() for one in _leaves(error))
+    texts = ("".join(traceback.format_exception_only(leaf)).strip() for leaf in _leaves(error))
     return "; ".join(dict.fromkeys(texts))
 
 

@@ -116,7 +116,7 @@ async def open_everywhere(
             await layout.confine(request.name)
         if others and request.ordered:
             start, admins = request.start or _EARLIEST, map(admin_of, (first, *others))
-            await together(lambda one: one.check_key_order(request.name, start), list(admins))
+            await together(lambda admin: admin.check_key_order(request.name, start), list(admins))
         await open_all(env, others, request)
         state, done = await _open_with_target(env, first, request), 1 + len(others)
     while added := await layout.added_beyond(done, request.name):

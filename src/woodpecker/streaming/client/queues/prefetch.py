@@ -102,9 +102,11 @@ class Prefetcher:
         The leader has counted their delivery, and takes that back when the worker reconnects.
         """
         for waiting in (self.ready, self._suspects.waiting):
-            if lost := [one._offset for one in waiting if one._arrival.worker is worker]:
+            if lost := [
+                message._offset for message in waiting if message._arrival.worker is worker
+            ]:
                 worker.settle(Disposition.RELEASE, lost)
-                kept = [one for one in waiting if one._arrival.worker is not worker]
+                kept = [message for message in waiting if message._arrival.worker is not worker]
                 waiting.clear()
                 waiting.extend(kept)
         # A waiting task may need new credit for what it has just lost.

@@ -85,7 +85,7 @@ def parse_starts(start: StartsInput, now_us: int) -> Start | dict[int, Start]:
     if isinstance(start, list | tuple):
         start = dict(enumerate(start))
         # Otherwise the five fields of a position would pass as the seqs of five partitions.
-        if any(type(one) is int for one in start.values()):
+        if any(type(where) is int for where in start.values()):
             raise InvalidRequest(
                 "a list as start cannot hold seqs: give a Position for each partition"
             )
@@ -94,7 +94,7 @@ def parse_starts(start: StartsInput, now_us: int) -> Start | dict[int, Start]:
     for index in start:
         if type(index) is not int or index < 0:
             raise InvalidRequest(f"start has the key {index!r}: give the numbers of partitions")
-    return {index: parse_start(absolute(one, now_us)) for index, one in start.items()}
+    return {index: parse_start(absolute(where, now_us)) for index, where in start.items()}
 
 
 def position_of(start: Start) -> Position | None:

@@ -99,7 +99,7 @@ class Reached:
         """
         self._waiting += 1
         try:
-            behind = [one for one in points.items() if not self._has_reached(*one)]
+            behind = [target for target in points.items() if not self._has_reached(*target)]
             for partition, _ in behind:
                 hurry(partition)
             for partition, point in behind:

@@ -125,7 +125,7 @@ class _Partition:
             self.end = delivery.position
         check_beginning(self.deliveries, self.info)
         self.messages = messages
-        keys = {one.key for one in messages}
+        keys = {message.key for message in messages}
         self.keys = None if None in keys else keys
 
     @property
@@ -180,7 +180,7 @@ class OrderedReader:
         self._env = env
         self._lanes = lanes
         self._layout = layout
-        self._tombstones = {at: Position(*one) for at, one in enumerate(tombstones)}
+        self._tombstones = {at: Position(*place) for at, place in enumerate(tombstones)}
         self._read_points = read_points
         self._skipped = skipped
         self._first_count = len(created_ticks)
@@ -361,7 +361,11 @@ class OrderedReader:
 
     async def _ask_ticks(self, tick: int) -> None:
         pause_ms = HURRY_FIRST_MS
-        while late := [one for one in self._parts if one.heard_tick < tick and not one.messages]:
+        while late := [
+            partition
+            for partition in self._parts
+            if partition.heard_tick < tick and not partition.messages
+        ]:
             for part in late:
                 part.deliveries.ask_progress()
             await self._env.runtime.sleep_ms(pause_ms)
@@ -398,8 +402,8 @@ class OrderedReader:
         points: dict[Barrier, list[Position]] = {}
         try:
             while self._stopped:
-                checks = {one: checks.get(one, 0) + 1 for one in self._stopped.values()}
-                points = {one: points[one] for one in points if one in checks}
+                checks = {stopped: checks.get(stopped, 0) + 1 for stopped in self._stopped.values()}
+                points = {stopped: points[stopped] for stopped in points if stopped in checks}
                 await self._env.runtime.sleep_ms(BARRIER_CHECK_MS)
                 if cycle := replica_order.deadlocked(self._stopped):
                     with suppress(Unavailable):
@@ -422,7 +426,7 @@ class OrderedReader:
                 return
             if barrier.partitions[-1] >= len(self._layout.partitions):
                 self._layout.doubt()
-            points[barrier] = [one.position for one in await self._read_points()]
+            points[barrier] = [read_point.position for read_point in await self._read_points()]
             for number, point in enumerate(points[barrier]):
                 self.has_reached(number, point)
         passed = replica_order.passed_without(
@@ -436,7 +440,7 @@ class OrderedReader:
         points, left = await self._read_points(), list(cycle)
         for barrier in reversed(cycle):
             lacking = replica_order.lacking(barrier, self._stopped) if left[1:] else ()
-            found = [await self._has_copy(one, barrier, points) for one in list(lacking)]
+            found = [await self._has_copy(number, barrier, points) for number in list(lacking)]
             if found and all(found):
                 left.remove(barrier)
         return left
@@ -448,13 +452,14 @@ class OrderedReader:
         with closing(open_partition(self._lanes, info, self.positions[number], stop)) as deliveries:
             while (delivery := await deliveries.next()) is not None:
                 if any(
-                    one.broadcast and one.broadcast.id == barrier.id for one in delivery.messages
+                    message.broadcast and message.broadcast.id == barrier.id
+                    for message in delivery.messages
                 ):
                     return True
         return False
 
     def _name_of(self, barrier: Barrier) -> str:
-        number = next(at for at, one in self._stopped.items() if one == barrier)
+        number = next(at for at, other in self._stopped.items() if other == barrier)
         origin = self._parts[number].messages[0].broadcast
         key = f" (key {origin.key!r})" if origin and origin.key else ""
         return f"barrier {barrier.id}{key}"
@@ -463,7 +468,8 @@ class OrderedReader:
         where = f"channel {self._layout.first.name!r}"
         return Corrupt(
             f"{where}: a copy of {' or '.join(map(self._name_of, barriers))} {fault}. To go on "
-            f"without its other copies, open the replica with skip_barriers={[one.id for one in barriers]}",
+            f"without its other copies, open the replica with "
+            f"skip_barriers={[barrier.id for barrier in barriers]}",
             where=where,
         )
 
@@ -492,7 +498,7 @@ def _arrived(part: _Partition) -> Position:
 
 def _first_barrier(messages: list[Message]) -> int | None:
     # Most messages have no properties, and a barrier has at least one.
-    for message in [one for one in messages if one._properties and one.key is None]:  # noqa: SLF001  for speed
+    for message in [msg for msg in messages if msg._properties and msg.key is None]:  # noqa: SLF001  for speed
         if (origin := message.broadcast) is not None and origin.is_barrier:
-            return next(at for at, one in enumerate(messages) if one is message)
+            return next(at for at, msg in enumerate(messages) if msg is message)
     return None

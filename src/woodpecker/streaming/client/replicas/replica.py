@@ -81,7 +81,7 @@ class ReplicaOptions:
             raise InvalidRequest(f"accept_growth={self.accept_growth!r}: use True or False")
         ids = self.skip_barriers
         is_list = isinstance(ids, list | tuple | set | frozenset)
-        if not is_list or any(type(one) is not int for one in ids):
+        if not is_list or any(type(broadcast_id) is not int for broadcast_id in ids):
             raise InvalidRequest(
                 f"skip_barriers={ids!r}: give a list of the ids that an error named"
             )
@@ -135,7 +135,7 @@ class ChannelReplica(BaseReplica):
     @property
     def positions(self) -> list[Position]:
         """A position for each partition. The state contains all messages below them."""
-        return [one.of(self._origin(at)) for at, one in enumerate(self._positions)]
+        return [position.of(self._origin(at)) for at, position in enumerate(self._positions)]
 
     async def open(self) -> Self:
         """Internal: load the newest snapshot, and apply the messages up to the end."""
@@ -195,7 +195,7 @@ class ChannelReplica(BaseReplica):
             return
         async with asyncio.timeout(timeout_s):
             points = await self._read_points()
-            await self._reach({at: one.position for at, one in enumerate(points)}, "catch_up")
+            await self._reach({at: point.position for at, point in enumerate(points)}, "catch_up")
         self._fresh_ms = max(self._fresh_ms, began_ms)
 
     async def snapshot(self) -> list[Position]:
@@ -239,7 +239,8 @@ class ChannelReplica(BaseReplica):
 
     def _positions_of(self, head: Head) -> list[Position]:
         return [
-            position_of(one, at + self._layout.first_number) for at, one in enumerate(head.places)
+            position_of(place, at + self._layout.first_number)
+            for at, place in enumerate(head.places)
         ]
 
     # --- waiting ---
@@ -267,7 +268,7 @@ class ChannelReplica(BaseReplica):
         await together(lambda work: work(), (ask_leaders, layout.confirmed))
         while len(points) < len(layout.partitions):
             points += await ask(layout.partitions[len(points) :])
-        self._created_ticks += [one.created_tick for one in points[len(self._created_ticks) :]]
+        self._created_ticks += [point.created_tick for point in points[len(self._created_ticks) :]]
         return points
 
     async def _reach(self, points: dict[int, Position], method: str) -> None:
@@ -277,7 +278,7 @@ class ChannelReplica(BaseReplica):
             self._check()
             reader = self._reader
             # Every partition that is behind is asked for its progress.
-            if reader is not None and all([reader.has_reached(*one) for one in points.items()]):  # noqa: C419  asks all
+            if reader is not None and all([reader.has_reached(*pair) for pair in points.items()]):  # noqa: C419  asks all
                 doubted = {
                     (reader, number)
                     for number, point in points.items()
@@ -396,16 +397,16 @@ class ChannelReplica(BaseReplica):
     def _applied(self) -> list[SnapshotPosition]:
         """Return where the last applied message of each partition ends."""
         changed = [self._changed_at.get(at, NOWHERE) for at in range(len(self._positions))]
-        return [SnapshotPosition(one.seq, one.index) for one in changed]
+        return [SnapshotPosition(position.seq, position.index) for position in changed]
 
     async def _would_go_back(self, head: Head) -> bool:
         """Whether a snapshot lacks applied messages, all of which are still valid [C884]."""
         if covers(head.places, self._applied()):
             return False
-        changed = [one for one in self._changed_at.items() if one[1] != NOWHERE]
+        changed = [change for change in self._changed_at.items() if change[1] != NOWHERE]
         try:
             await in_pool(
-                lambda one: self._leaders.check_position(*one), changed, REFRESHES_AT_ONCE
+                lambda change: self._leaders.check_position(*change), changed, REFRESHES_AT_ONCE
             )
         except OutOfRange:
             return False
@@ -460,7 +461,7 @@ class ChannelReplica(BaseReplica):
         ticks, skipped = self._created_ticks, {*self._options.skip_barriers}
         saved = dict(enumerate(head.places if head else ()))
         self._tombstones = [
-            needless_tombstones(saved.get(at, NOTHING), one) for at, one in enumerate(points)
+            needless_tombstones(saved.get(at, NOTHING), point) for at, point in enumerate(points)
         ]
         self._reader = OrderedReader(
             self._env, self._lanes, self._layout, positions, ticks, self._tombstones,
@@ -538,8 +539,8 @@ class ChannelReplica(BaseReplica):
     def _positions_now(self) -> tuple[SnapshotPosition, ...]:
         removed = dict(enumerate(self._tombstones))
         return tuple(
-            snapshot_position(one, self._origin(at), removed.get(at, (0, 0)))
-            for at, one in enumerate(self._positions)
+            snapshot_position(position, self._origin(at), removed.get(at, (0, 0)))
+            for at, position in enumerate(self._positions)
         )
 
     async def _release(self, newest: Head) -> None:

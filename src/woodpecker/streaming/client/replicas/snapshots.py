@@ -196,9 +196,13 @@ class Snapshots:
         found = await self._survey(self.owner, file, None)
         if not found.kept:
             wanted = self.owner.replica, self.owner.created_tick, self._layout.is_whole
-            for one in await self._call(self._log.listings()):
-                if (one.owner.replica, one.owner.created_tick, one.owner.is_whole) == wanted:
-                    found = await self._survey(one.owner, file, None)
+            for listing in await self._call(self._log.listings()):
+                if (
+                    listing.owner.replica,
+                    listing.owner.created_tick,
+                    listing.owner.is_whole,
+                ) == wanted:
+                    found = await self._survey(listing.owner, file, None)
                     if found.newest is not None:
                         break
         return found
@@ -244,20 +248,22 @@ class Snapshots:
             "If the channel was restored, restore that log from the same backup under another "
             f"name (`--log {self._log.name}=NEW`), and pass the copy as snapshots="
         )
-        damage = next((one for one in found.faults.values() if isinstance(one, Corrupt)), None)
+        damage = next(
+            (fault for fault in found.faults.values() if isinstance(fault, Corrupt)), None
+        )
         if damage is not None:
             return Corrupt(text, where=damage.where)
         return OutOfRange(text, earliest=gap.earliest)
 
     def _faults_in(self, found: Survey) -> list[str]:
         return [
-            f"snapshot {one.seq} in log {self._log.name!r} "
+            f"snapshot {snapshot.seq} in log {self._log.name!r} "
             + (
                 f"is damaged ({error})"
                 if isinstance(error, Corrupt)
                 else f"does not fit the channel ({without_advice(error)})"
             )
-            for one, error in found.faults.items()
+            for snapshot, error in found.faults.items()
         ]
 
     # --- saving ---
@@ -339,8 +345,8 @@ class Snapshots:
         await self._call(self._log.delete_garbage(self.owner, kept))
         # Another replica may have listed it, and know of more partitions.
         if head is not None and len(head.places) <= len(self._layout.partitions):
-            moved = [one for one in enumerate(head.places) if one[1] != NOTHING]
-            await in_pool(lambda one: self._release(*one, trims=trims), moved, REFRESHES_AT_ONCE)
+            moved = [pair for pair in enumerate(head.places) if pair[1] != NOTHING]
+            await in_pool(lambda pair: self._release(*pair, trims=trims), moved, REFRESHES_AT_ONCE)
 
     async def _release(self, number: int, saved: SnapshotPosition, *, trims: bool) -> None:
         admin = self._admin(self._layout.partitions[number])

@@ -114,9 +114,9 @@ class SubscriptionAdmin:
         """Return all subscriptions, sorted by name."""
         ordinary = [
             SubscriptionState(
-                name=one.cursor, position=one.done, holder=one.holder, where=one.where
+                name=state.cursor, position=state.done, holder=state.holder, where=state.where
             )
-            for one in await self.states()
+            for state in await self.states()
         ]
         return sorted([*ordinary, *await self.shared()], key=lambda state: state.name)
 
@@ -124,13 +124,13 @@ class SubscriptionAdmin:
         """Return the shared subscriptions, sorted by name."""
         return [
             SubscriptionState(
-                name=one.name,
-                position=_done_of(one),
+                name=report.name,
+                position=_done_of(report),
                 holder="",
-                where=one.where,
-                queue=state_of(one),
+                where=report.where,
+                queue=state_of(report),
             )
-            for one in await self._queues_if_served("", locate=True)
+            for report in await self._queues_if_served("", locate=True)
         ]
 
     async def queues(self, name: str, *, locate: bool = False) -> Sequence[QueueReport]:
@@ -197,7 +197,7 @@ class SubscriptionAdmin:
         with suppress(TimeoutError, *([Corrupt] if ends_at_damage else [])):
             async with asyncio.timeout(None) as limit, self._between(start, end, where) as batches:
                 async for batch in batches:
-                    left = [one for one in batch if is_done is None or not is_done(one)]
+                    left = [message for message in batch if is_done is None or not is_done(message)]
                     count += len(left)
                     size_bytes += sum(len(message.payload) for message in left)
                     if left and oldest_tick is None:

@@ -349,7 +349,7 @@ class PartitionSubscription:
 
     async def store_before(self, count: int) -> bool:
         """Store what is acknowledged before the cut for a number. Return whether that was all."""
-        cut = next((one for one in self.cuts if one.count >= count), None)
+        cut = next((earlier for earlier in self.cuts if earlier.count >= count), None)
         if cut is None or self._acks is None:
             return False
         async with self._committing:
@@ -358,7 +358,7 @@ class PartitionSubscription:
             # An earlier ``low`` is safe, whereas that of ``done`` may lie beyond the cut.
             end = replace(before, seq=cut.seq, index=0, term=done.term)
             if before < min(done, end):
-                ranges = tuple(one for one in self._acks.ranges if one[1] < end)
+                ranges = tuple(span for span in self._acks.ranges if span[1] < end)
                 await self._store(min(done, end), ranges, can_wait=False)
         return done >= end
 

@@ -190,7 +190,9 @@ class Subscription:
         async with self._storing:
             counts = {cut.count for part in self._parts for cut in part.cuts}
             is_stored = True
-            for due in sorted(one for one in counts if self._stored_count < one <= count):
+            for due in sorted(
+                cut_count for cut_count in counts if self._stored_count < cut_count <= count
+            ):
                 store = partial(PartitionSubscription.store_before, count=due)
                 is_stored &= all(await together(store, self._parts))
                 if is_stored:

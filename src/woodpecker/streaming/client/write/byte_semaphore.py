@@ -161,7 +161,9 @@ class ByteSemaphore:
         while self._line and not self._is_paused:
             ticket = self._line[0]
             if self._is_held:
-                ticket = next((one for one in self._line if one.is_in_transaction), ticket)
+                ticket = next(
+                    (waiting for waiting in self._line if waiting.is_in_transaction), ticket
+                )
                 if not ticket.is_in_transaction:
                     return
             if not self._has(ticket.size_bytes):

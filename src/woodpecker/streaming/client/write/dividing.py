@@ -32,4 +32,7 @@ def divide(draft: Draft, firsts: list[int], refusal: Refusal) -> list[Sequence[i
     is_valid = [all(has_key[first:end]) for first, end in pairwise([*firsts, len(has_key)])]
     if all(is_valid):
         return None
-    return [[one for one in calls if not is_valid[one]], [one for one in calls if is_valid[one]]]
+    return [
+        [call for call in calls if not is_valid[call]],
+        [call for call in calls if is_valid[call]],
+    ]

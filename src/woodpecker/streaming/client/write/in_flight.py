@@ -409,11 +409,11 @@ class InFlightWindow:
     @property
     def is_settled(self) -> bool:
         """Whether no batch for which a caller waits can still be written in this session [C962]."""
-        return self.is_quiet if self.outdated_by else all(one.is_orphan for one in self.flying)
+        return self.is_quiet if self.outdated_by else all(draft.is_orphan for draft in self.flying)
 
     def take_unwritten(self) -> list[Draft]:
         """Remove and return the drafts of a settled window, oldest first, as if they were new."""
-        taken = [one for one in (*self.flying, *self.waiting) if not one.is_orphan]
+        taken = [other for other in (*self.flying, *self.waiting) if not other.is_orphan]
         self.waiting.clear()
         if self.outdated_by:
             self.flying.clear()
@@ -438,7 +438,7 @@ class InFlightWindow:
         return draft, BatchVerdict.AGAIN
 
     def _refused_ephemerals(self) -> list[Draft]:
-        return list(takewhile(lambda one: one.ephemeral and one.refusal, self.waiting))
+        return list(takewhile(lambda draft: draft.ephemeral and draft.refusal, self.waiting))
 
     def take_overtaken(self, accepted: Draft) -> list[Draft]:
         """Remove and return the refused ephemerals that would now arrive after a later one."""

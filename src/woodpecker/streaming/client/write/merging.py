@@ -65,8 +65,8 @@ def traits_of(items: Sequence[Item], size_bytes: int) -> Traits:
     if PLAIN.issuperset(map(type, items)):
         return Traits(Keys.NOT_ALL, size_bytes)
     messages = list(map(as_message, items))
-    pairs = [len(one.pairs) for one in messages]
-    types = [one.type for one in messages if one.type]
+    pairs = [len(message.pairs) for message in messages]
+    types = [message.type for message in messages if message.type]
     # The client does not check all that the leader does, and a subclass may check nothing.
     is_doubtful = (
         max(pairs) > FEW_PROPERTIES
@@ -75,7 +75,7 @@ def traits_of(items: Sequence[Item], size_bytes: int) -> Traits:
     )
     if is_doubtful:
         return Traits(None, size_bytes)
-    keys = Keys.ALL if all([one.key for one in messages]) else Keys.NOT_ALL  # noqa: C419  a list is faster
+    keys = Keys.ALL if all([message.key for message in messages]) else Keys.NOT_ALL  # noqa: C419  a list is faster
     return Traits(
         keys, size_bytes + PAIR_OVERHEAD_BYTES * sum(pairs) + len("".join(types).encode())
     )

@@ -166,7 +166,9 @@ class PartitionedProducer(Producer):
 
     @staticmethod
     def _redistribute(sessions: list[ProducerSession]) -> None:
-        moved = [one.take_moved(number, len(sessions)) for number, one in enumerate(sessions)]
+        moved = [
+            session.take_moved(number, len(sessions)) for number, session in enumerate(sessions)
+        ]
         for home, draft in chain.from_iterable(moved):
             sessions[home].adopt(draft)
 

@@ -317,7 +317,7 @@ class ProducerSession:
         """Divide a draft by the partitions of its calls, and fail a call that has several."""
         draft.divided_by = count
         waiters = list(_unmerged(draft.waiters))
-        calls = [one for one in waiters if isinstance(one, Waiter)]
+        calls = [waiter for waiter in waiters if isinstance(waiter, Waiter)]
         numbers = defaultdict[int | None, list[int]](list)
         for at, call in enumerate(calls):
             items = draft.messages[call.first : call.first + (call.count or 1)]
@@ -466,8 +466,8 @@ class ProducerSession:
         """Fail a draft that the window has dropped, but send its calls again that may be valid."""
         error = as_error(refusal, self.what)
         waiters = list(_unmerged(draft.waiters))
-        calls = [one for one in waiters if isinstance(one, Waiter)]
-        division = divide(draft, [one.first for one in calls], refusal)
+        calls = [waiter for waiter in waiters if isinstance(waiter, Waiter)]
+        division = divide(draft, [call.first for call in calls], refusal)
         if division is None:
             self.fail(draft, error)
             return

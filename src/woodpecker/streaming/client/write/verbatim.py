@@ -44,7 +44,10 @@ async def send_each(
             sent.append(await _submit(producer, message))  # noqa: PERF401  an error keeps the list
     except WoodpeckerError as error:
         sent += [error] * (len(messages) - len(sent))
-    return [await _outcome(one) if isinstance(one, asyncio.Future) else one for one in sent]
+    return [
+        await _outcome(outcome) if isinstance(outcome, asyncio.Future) else outcome
+        for outcome in sent
+    ]
 
 
 async def _submit(producer: Producer, message: Message) -> asyncio.Future[Position] | None:

@@ -24,7 +24,7 @@ def claim_at(claims: Claims, name: str) -> Any:  # noqa: ANN401  any JSON
 
 def _listed(claims: Claims, setting: str) -> list[str]:
     # A single claim may have a comma in its name.
-    return [setting] if setting in claims else [one.strip() for one in setting.split(",")]
+    return [setting] if setting in claims else [part.strip() for part in setting.split(",")]
 
 
 def user_in(claims: Claims, setting: str) -> str:
@@ -50,9 +50,9 @@ def groups_in(claims: Claims, setting: str, label: str) -> frozenset[str]:
                 "send only the groups or roles of this application"
             )
         names = [] if value is None else value if isinstance(value, list) else [value]
-        if not all(isinstance(one, str) for one in names):
+        if not all(isinstance(group, str) for group in names):
             raise invalid(f"its claim {name} is neither a name nor a list of names")
-        found += [qualified(label, one) for one in names]
+        found += [qualified(label, group) for group in names]
     return frozenset(filter(is_group_name, found))
 
 

@@ -132,7 +132,9 @@ class User:
 
     def password(self, mechanism: str) -> Password | None:
         """Return the user's password for a mechanism of SCRAM, if they have one."""
-        return next((one for one in self.passwords if one.mechanism == mechanism), None)
+        return next(
+            (password for password in self.passwords if password.mechanism == mechanism), None
+        )
 
     @property
     def credentials(self) -> list[bytes]:
@@ -205,7 +207,9 @@ class Rules:
         Older versions would ignore a group's DENY, and give such a user to their only issuer.
         """
         names = (*self.users, *(acl.user for acl in self.acls))
-        return bool(self.groups) or any(one.startswith((GROUP_MARK, ISSUER_MARK)) for one in names)
+        return bool(self.groups) or any(
+            name.startswith((GROUP_MARK, ISSUER_MARK)) for name in names
+        )
 
     @property
     def is_open(self) -> bool:
@@ -282,7 +286,9 @@ def may_use_group(rules: Rules, who: Who, group: str) -> bool:
 
 def reserves(grants: Iterable[Grant], name: str) -> bool:
     """Return whether one of these grants reserves the name of a group, subscription or queue."""
-    return any(one.right is Right.READ and one.names != "*" and one.fits(name) for one in grants)
+    return any(
+        grant.right is Right.READ and grant.names != "*" and grant.fits(name) for grant in grants
+    )
 
 
 def is_known(rules: Rules, who: Who) -> bool:

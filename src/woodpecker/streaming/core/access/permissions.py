@@ -250,12 +250,12 @@ def check_effect(acl: Acl) -> None:
     """
     used = {
         Operation.ALL,
-        *(one.operation for one in NEEDS.values() if one.resource is acl.resource),
+        *(need.operation for need in NEEDS.values() if need.resource is acl.resource),
     }
     if acl.resource is Resource.CLUSTER:
         used |= {Operation.CREATE, Operation.CLUSTER_ACTION, Operation.IDEMPOTENT_WRITE}
     if acl.operation not in used:
-        choices = ", ".join(one for one in Operation if one in used)
+        choices = ", ".join(operation for operation in Operation if operation in used)
         raise InvalidRequest(f"a {acl.resource} has no operation {acl.operation}: use {choices}")
     has_inner_wildcard = WILDCARD in acl.name and (acl.is_prefix or acl.name != WILDCARD)
     if has_inner_wildcard or (acl.resource is Resource.TOPIC and not _can_match_a_channel(acl)):

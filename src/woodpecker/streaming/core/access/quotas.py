@@ -62,7 +62,7 @@ class QuotaUsage:
 
 
 NOTHING = QuotaUsage(names="")
-_COUNTS = tuple(one.name for one in fields(QuotaUsage))[1:]
+_COUNTS = tuple(usage_field.name for usage_field in fields(QuotaUsage))[1:]
 
 
 def together(reports: Iterable[Sequence[QuotaUsage]]) -> list[QuotaUsage]:

@@ -176,7 +176,9 @@ class Shares:
         self._expired_ms, since_ms = self._now_ms, self._now_ms - 2 * LONGEST_WAIT_MS
         self.entries, self._debtors = 0, []
         for key, client in list(self._clients.items()):
-            for producer in [own for own, one in client.claims.items() if one.asked_ms < since_ms]:
+            for producer in [
+                own for own, claim in client.claims.items() if claim.asked_ms < since_ms
+            ]:
                 client.finish -= client.claims.pop(producer).size_bytes
             client.is_debtor = client.finish > self._virtual_bytes
             if client.is_debtor:

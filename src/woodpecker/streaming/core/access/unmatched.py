@@ -27,10 +27,10 @@ def token_prefixes(groups_claims: Mapping[str, str]) -> tuple[str, ...]:
 
 def published_prefixes(members: Iterable[NodeRecord]) -> set[str] | None:
     """Return the token prefixes of the running members, or None unless all publish theirs."""
-    published = [one.token_prefixes for one in members if one.is_up]
+    published = [member.token_prefixes for member in members if member.is_up]
     if not published or None in published:
         return None
-    return {prefix for each in published for prefix in each or ()}
+    return {prefix for prefixes in published for prefix in prefixes or ()}
 
 
 def unmatched(rules: Rules, prefixes: Collection[str]) -> dict[str, str]:
@@ -77,5 +77,5 @@ def _spellings(kind: str, name: str, prefixes: Collection[str]) -> str:
     """Return what the other issuers would call this user or group."""
     own = name.removeprefix(issuer_prefix(name))
     return " or ".join(
-        sorted({one + own for one in prefixes if one.startswith(kind)} - {kind + name})
+        sorted({prefix + own for prefix in prefixes if prefix.startswith(kind)} - {kind + name})
     )

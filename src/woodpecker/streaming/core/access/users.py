@@ -147,7 +147,7 @@ def with_password(rules: Rules, name: str, password: Password) -> Rules:
     """Set the password of one mechanism, and create the user if needed. Raises: InvalidRequest."""
     rules = with_user(rules, name)
     user = rules.users[name]
-    passwords = _sorted({one.mechanism: one for one in (*user.passwords, password)})
+    passwords = _sorted({stored.mechanism: stored for stored in (*user.passwords, password)})
     return _put_user(rules, replace(user, passwords=tuple(passwords.values())))
 
 
@@ -170,7 +170,7 @@ def without_passwords(rules: Rules, name: str, mechanisms: Collection[str] = HAS
     user = rules.users.get(name)
     if user is None or not user.passwords:
         return rules
-    left = tuple(one for one in user.passwords if one.mechanism not in mechanisms)
+    left = tuple(password for password in user.passwords if password.mechanism not in mechanisms)
     if not (left or user.keys or user.certificate or user.grants):
         return without_user(rules, name)
     return _put_user(rules, replace(user, passwords=left))

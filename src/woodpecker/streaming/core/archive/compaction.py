@@ -131,16 +131,18 @@ def what_is_due(
     if policy.min_compaction_lag_ms:
         end = max(first, archive.at_tick(now_us - policy.min_compaction_lag_ms * 1000 + 1))
     dirty, older = archive.slices[first:end], archive.slices[:end]
-    dirty_bytes = sum(_dirty_bytes(one, archive.clean_offset) for one in dirty)
+    dirty_bytes = sum(_dirty_bytes(slice_, archive.clean_offset) for slice_ in dirty)
     if dirty and is_due(
-        clean_bytes=sum(one.size_bytes for one in older) - dirty_bytes,
+        clean_bytes=sum(slice_.size_bytes for slice_ in older) - dirty_bytes,
         dirty_bytes=dirty_bytes,
         dirty_age_ms=(now_us - dirty[0].first_tick) // 1000,
         dirty_ratio=policy.min_dirty_ratio,
         max_lag_ms=policy.max_compaction_lag_ms,
     ):
         return Due(dirty, older)
-    expired = tuple(one for one in archive.slices if has_expired(one, policy, now_us, hold))
+    expired = tuple(
+        slice_ for slice_ in archive.slices if has_expired(slice_, policy, now_us, hold)
+    )
     return Due((), expired) if expired else None
 
 
@@ -156,10 +158,10 @@ def has_expired(of: Slice, policy: Policy, now_us: int, hold: TombstoneHold) -> 
 def to_map(due: Due) -> Iterator[Slice]:
     """Yield the dirty slices for one compaction: enough to be worth rewriting the clean ones."""
     clean = due.to_read[: len(due.to_read) - len(due.dirty)]
-    left_bytes = max(MAPPED_BYTES, sum(one.size_bytes for one in clean))
-    for one in due.dirty:
-        yield one
-        left_bytes -= one.size_bytes
+    left_bytes = max(MAPPED_BYTES, sum(slice_.size_bytes for slice_ in clean))
+    for slice_ in due.dirty:
+        yield slice_
+        left_bytes -= slice_.size_bytes
         if left_bytes <= 0:
             return
 

@@ -140,7 +140,9 @@ def expiry_of(fold: Fold, vcid: int, now_us: int, committed: range) -> Expiry:
 def _oversize_below(fold: Fold, vcid: int, size_bytes: int, committed: range) -> int:
     """Return the highest known seq above which the channel has at least ``size_bytes``."""
     archive = fold.archives.of(vcid)
-    marks = [one for one in fold.kept.get(vcid, ()) if committed.start <= one[0] <= committed.stop]
+    marks = [
+        mark for mark in fold.kept.get(vcid, ()) if committed.start <= mark[0] <= committed.stop
+    ]
     newer_bytes = 0
     for seq, _, total in reversed(marks):
         if seq < archive.end_seq:
@@ -149,11 +151,11 @@ def _oversize_below(fold: Fold, vcid: int, size_bytes: int, committed: range) ->
         if newer_bytes >= size_bytes:
             return seq
     excess_bytes, below = archive.content_bytes + newer_bytes - size_bytes, 0
-    for one in archive.slices:
-        excess_bytes -= one.content_bytes
+    for slice_ in archive.slices:
+        excess_bytes -= slice_.content_bytes
         if excess_bytes < 0:
             break
-        below = one.end_seq
+        below = slice_.end_seq
     return below
 
 
@@ -167,8 +169,8 @@ def cut_of(fold: Fold, vcid: int, expiry: Expiry) -> ExactCut | None:
     """Return the record that raises a channel's start past its expired slices, if any [C53]."""
     slices = fold.archives.of(vcid).slices
 
-    def stays(one: Slice) -> bool:
-        return not expiry.covers(cut_after(one), one.last_tick)
+    def stays(slice_: Slice) -> bool:
+        return not expiry.covers(cut_after(slice_), slice_.last_tick)
 
     if not slices or stays(slices[0]):
         return None
@@ -210,7 +212,7 @@ def backlog_bytes(fold: Fold, vcid: int, first: Position | int, *, earliest: int
         number = archive.at_offset(first)
     if not number:
         return archive.content_bytes - removed_bytes(fold, vcid) + in_log
-    return sum(one.content_bytes for one in archive.slices[number:]) + in_log
+    return sum(slice_.content_bytes for slice_ in archive.slices[number:]) + in_log
 
 
 def held_bytes(fold: Fold, vcid: int, first: Position | int, *, earliest: int, now_us: int) -> int:
@@ -228,7 +230,7 @@ def _young_bytes(fold: Fold, vcid: int, earliest: int, now_us: int) -> int:
     in_log = left(fold.kept.get(vcid, ()), earliest, _oldest_tick(fold, vcid, now_us))
     archive = fold.archives.of(vcid)
     expired = archive.slices[: archive.at_tick(_oldest_tick(fold, vcid, now_us))]
-    gone_bytes = sum(one.content_bytes for one in expired) or removed_bytes(fold, vcid)
+    gone_bytes = sum(slice_.content_bytes for slice_ in expired) or removed_bytes(fold, vcid)
     return archive.content_bytes - gone_bytes + size_of(in_log)
 
 

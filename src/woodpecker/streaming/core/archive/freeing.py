@@ -115,11 +115,13 @@ def plan(
     unneeded, point = waiting.unneeded, archive_trim_point(record, log.safe) if is_archived else 0
     if waiting.trim_limit is not None:
         unneeded, point = min(unneeded, waiting.trim_limit), min(point, waiting.trim_limit)
-    spent = [one for one in log.closed if one.end_seq <= unneeded]
-    free_to = max((one.end_seq for one in spent if one.base_seq < waiting.news_end), default=0)
+    spent = [extent for extent in log.closed if extent.end_seq <= unneeded]
+    free_to = max(
+        (extent.end_seq for extent in spent if extent.base_seq < waiting.news_end), default=0
+    )
     # The segments of a page are dropped one by one, so any progress may free some.
     frees = point > log.trim_point and any(
-        one.is_page or one.end_seq <= point for one in log.closed
+        extent.is_page or extent.end_seq <= point for extent in log.closed
     )
     needs_checkpoint = trim_point(record, cursor_lows=(), retention_low=free_to) < free_to
     must_be_safe = waiting.unnamed_at
@@ -132,7 +134,7 @@ def plan(
         needs_checkpoint = needs_checkpoint or not allowing
         must_be_safe = max(must_be_safe, min(allowing, default=0))
     spent_entries = min(unneeded, waiting.news_end, log.tail) - log.open_from
-    spent_bytes = sum(one.size_bytes for one in spent)
+    spent_bytes = sum(extent.size_bytes for extent in spent)
     if spent_entries > 0:
         spent_bytes += log.open_bytes * spent_entries // (log.tail - log.open_from)
     return Plan(

@@ -55,10 +55,10 @@ def is_joined(fold: Fold, vcid: int, settings: StreamSettings) -> bool:
     )
 
 
-def may_be_joined(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
+def may_be_joined(fold: Fold, vcid: int, slice_: Slice, settings: StreamSettings) -> bool:
     """Return whether a join may still rewrite the bytes of a slice."""
     return is_joined(fold, vcid, settings) and not _is_half_full(
-        one, merging.joined_bytes_of(fold, vcid, settings), merging.span_us_of(fold, vcid)
+        slice_, merging.joined_bytes_of(fold, vcid, settings), merging.span_us_of(fold, vcid)
     )
 
 
@@ -99,14 +99,14 @@ def is_long_lived(
 ) -> bool:
     """Return whether most of a new object is expected to stay, given its slices and their vcids."""
     if any(
-        may_be_joined(fold, vcid, one, settings) and not _may_go_cold((one,), settings)
-        for vcid, one in slices
+        may_be_joined(fold, vcid, slice_, settings) and not _may_go_cold((slice_,), settings)
+        for vcid, slice_ in slices
     ):
         return False
     staying = sum(
-        one.size_bytes for vcid, one in slices if merging.stays(fold, vcid, one, settings)
+        slice_.size_bytes for vcid, slice_ in slices if merging.stays(fold, vcid, slice_, settings)
     )
-    return 2 * staying > sum(one.size_bytes for _, one in slices)
+    return 2 * staying > sum(slice_.size_bytes for _, slice_ in slices)
 
 
 def runs_of(
@@ -147,11 +147,11 @@ def merges_of(
     return _Channel(fold, vcid, settings, 0, is_damaged, cold_storages).merges(first)
 
 
-def _is_half_full(one: Slice, full_bytes: int, span_us: int) -> bool:
+def _is_half_full(slice_: Slice, full_bytes: int, span_us: int) -> bool:
     return (
-        2 * weight_of(one) >= full_bytes
-        or 2 * (one.last_tick - one.first_tick) >= span_us
-        or 2 * one.index_bytes >= MOST_INDEX_BYTES
+        2 * weight_of(slice_) >= full_bytes
+        or 2 * (slice_.last_tick - slice_.first_tick) >= span_us
+        or 2 * slice_.index_bytes >= MOST_INDEX_BYTES
     )
 
 
@@ -184,8 +184,8 @@ class _Channel:
     def runs(self, first: int) -> Iterator[Run]:
         slices = self._archive.slices
         while first < len(slices):
-            if self._is_left_alone(one := slices[first]):
-                yield Run(Fate.WAITING if self._is_damaged(one) else Fate.SETTLED, (one,))
+            if self._is_left_alone(slice_ := slices[first]):
+                yield Run(Fate.WAITING if self._is_damaged(slice_) else Fate.SETTLED, (slice_,))
                 first += 1
                 continue
             count, is_complete = self._group_length(slices[first : first + MOST_PARTS])
@@ -222,36 +222,36 @@ class _Channel:
             if is_closed and all(run.fate is not Fate.MERGE for run in runs):
                 runs = [Run(Fate.KEPT, small)]
             yield from (
-                Run(Fate.KEPT, one.slices) if one.fate is Fate.SETTLED else one for one in runs
+                Run(Fate.KEPT, run.slices) if run.fate is Fate.SETTLED else run for run in runs
             )
 
-    def _fate_alone(self, one: Slice) -> Fate:
+    def _fate_alone(self, slice_: Slice) -> Fate:
         """Return the fate of a slice that is too large for a merge, or is left alone."""
-        if self._is_damaged(one):
-            is_small = weight_of(one) < self._settings.archive_block_bytes
+        if self._is_damaged(slice_):
+            is_small = weight_of(slice_) < self._settings.archive_block_bytes
             return Fate.WAITING if is_small else Fate.KEPT
-        return Fate.SETTLED if self._is_left_alone(one) else Fate.KEPT
+        return Fate.SETTLED if self._is_left_alone(slice_) else Fate.KEPT
 
-    def _is_left_alone(self, one: Slice) -> bool:
-        if _is_half_full(one, self._full_bytes, self._span_us) or self._is_damaged(one):
+    def _is_left_alone(self, slice_: Slice) -> bool:
+        if _is_half_full(slice_, self._full_bytes, self._span_us) or self._is_damaged(slice_):
             return True
-        if self._cold_storages and _may_go_cold((one,), self._settings):
+        if self._cold_storages and _may_go_cold((slice_,), self._settings):
             return True
-        if one.token & JOINS_BIT or not self._cold_storages:
+        if slice_.token & JOINS_BIT or not self._cold_storages:
             return False
-        stored = self._fold.archive_objects.get(one.token)
+        stored = self._fold.archive_objects.get(slice_.token)
         # An ancestor's storages have other numbers, and are taken to have a class as well.
         is_cold = stored is None or bool(stored.stored_in) or stored.storage in self._cold_storages
-        return is_cold and merging.stays(self._fold, self._vcid, one, self._settings)
+        return is_cold and merging.stays(self._fold, self._vcid, slice_, self._settings)
 
     def _group_length(self, slices: Sequence[Slice]) -> tuple[int, bool]:
         """Return how many of the first slices form a group, and whether it can get no more."""
         total, index_bytes, goal = 0, 0, goal_of(self._vcid)
-        for count, one in enumerate(slices):
-            total, index_bytes = total + weight_of(one), index_bytes + one.index_bytes
-            span_us = one.last_tick - slices[0].first_tick
+        for count, slice_ in enumerate(slices):
+            total, index_bytes = total + weight_of(slice_), index_bytes + slice_.index_bytes
+            span_us = slice_.last_tick - slices[0].first_tick
             is_over = total > self._full_bytes or span_us > self._span_us
-            if count and (is_over or index_bytes > MOST_INDEX_BYTES or self._is_left_alone(one)):
+            if count and (is_over or index_bytes > MOST_INDEX_BYTES or self._is_left_alone(slice_)):
                 return count, True
             if total >= goal * self._full_bytes or span_us >= goal * self._span_us:
                 return count + 1, True
@@ -268,7 +268,7 @@ class _Channel:
         """
         if weight_of(group[-1]) >= self._settings.archive_block_bytes:
             return []
-        following = takewhile(lambda one: not self._is_left_alone(one), later)
+        following = takewhile(lambda slice_: not self._is_left_alone(slice_), later)
         runs = self._merges((*group, *following))
         runs = [run for run in runs if run.slices[0].first_offset <= group[-1].first_offset]
         return runs if runs[-1].fate is Fate.MERGE else []
@@ -307,11 +307,11 @@ class _Channel:
 
     def _merges(self, group: tuple[Slice, ...]) -> list[Run]:
         block_bytes = self._settings.archive_block_bytes
-        if sum(weight_of(one) < block_bytes for one in group) < merging.FEWEST:
+        if sum(weight_of(slice_) < block_bytes for slice_ in group) < merging.FEWEST:
             return [Run(Fate.WAITING, group)]
         most_bytes = merging.slice_bytes_of(self._fold, self._vcid, self._settings)
         runs = merging.merges_among(
-            group, most_bytes, self._span_us, lambda one: weight_of(one) >= block_bytes
+            group, most_bytes, self._span_us, lambda slice_: weight_of(slice_) >= block_bytes
         )
         return [run if run.fate is Fate.MERGE else Run(Fate.WAITING, run.slices) for run in runs]
 
@@ -320,8 +320,8 @@ class _Channel:
         usual = WAITING_SLICES // max(len(self._fold.archives), 1)
         parts = min(max(usual, FEWEST_PARTS), MOST_PARTS) * 1.5 * goal_of(self._vcid)
         total = largest = best = 0
-        for count, one in enumerate(reversed(slices) if len(slices) >= parts else (), 1):
-            total, largest = total + weight_of(one), max(largest, weight_of(one))
+        for count, slice_ in enumerate(reversed(slices) if len(slices) >= parts else (), 1):
+            total, largest = total + weight_of(slice_), max(largest, weight_of(slice_))
             # Every part grows many times over, which limits how often a byte is rewritten.
             if count >= parts and 4 * total >= parts * largest:
                 best = count
@@ -337,5 +337,5 @@ class _Channel:
             return False
         offsets = group[-1].end_offset - group[0].first_offset
         newer = self._archive.end_offset - group[-1].end_offset
-        newer_bytes = sum(one.content_bytes for one in group) * newer // max(offsets, 1)
+        newer_bytes = sum(slice_.content_bytes for slice_ in group) * newer // max(offsets, 1)
         return 4 * min(newer_bytes, self._archive.content_bytes) > 3 * size_bytes

@@ -62,9 +62,9 @@ class Run(NamedTuple):
     slices: tuple[Slice, ...]
 
 
-def weight_of(one: Slice) -> int:
+def weight_of(slice_: Slice) -> int:
     """Return the size of a slice that counts towards its limits, even if it is compressed."""
-    return max(one.size_bytes, one.content_bytes)
+    return max(slice_.size_bytes, slice_.content_bytes)
 
 
 def span_us_of(fold: Fold, vcid: int) -> int:
@@ -117,13 +117,13 @@ def _first_run(
     slices: tuple[Slice, ...], most_bytes: int, most_us: int, must_wait: Callable[[Slice], bool]
 ) -> Run:
     total, largest, best, fate = 0, 0, 0, Fate.WAITING
-    for count, one in enumerate(slices, 1):
-        if must_wait(one):
+    for count, slice_ in enumerate(slices, 1):
+        if must_wait(slice_):
             break
-        size_bytes = weight_of(one)
+        size_bytes = weight_of(slice_)
         total, largest = total + size_bytes, max(largest, size_bytes)
         is_too_large = max(total, GROWTH * largest) > most_bytes
-        if is_too_large or one.last_tick - slices[0].first_tick > most_us:
+        if is_too_large or slice_.last_tick - slices[0].first_tick > most_us:
             fate = Fate.SETTLED
             break
         if count >= FEWEST and total >= GROWTH * largest:
@@ -165,32 +165,32 @@ def waiting_objects(
             waiting.append(stored)
     tokens = set()
     # The fullest objects would cost most to move, and waste least by waiting.
-    for stored in sorted(waiting, key=lambda one: one.size_bytes / one.used_bytes):
+    for stored in sorted(waiting, key=lambda obj: obj.size_bytes / obj.used_bytes):
         spare_bytes -= stored.size_bytes - stored.used_bytes
         if spare_bytes >= 0:
             tokens.add(stored.token)
     return tokens
 
 
-def may_go_soon(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
+def may_go_soon(fold: Fold, vcid: int, slice_: Slice, settings: StreamSettings) -> bool:
     """Return whether a slice is near the start of a channel that has a limit or is trimmed."""
     slices, offsets = fold.archives.of(vcid).slices, fold.offsets.get(vcid)
     if not slices or offsets is None:
         return False
     is_moving = offsets.start > 0 or limits_of(fold, vcid) != (None, None)
-    distance_us = one.first_tick - slices[0].first_tick
+    distance_us = slice_.first_tick - slices[0].first_tick
     return is_moving and distance_us < NEAR_START * settings.archive_interval_ms * 1000
 
 
-def stays(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
+def stays(fold: Fold, vcid: int, slice_: Slice, settings: StreamSettings) -> bool:
     """Return whether a slice will neither expire by age, nor be compacted or merged, for long."""
     age_s, _ = limits_of(fold, vcid)
     if fold.policies.of(vcid).compact or (age_s is not None and age_s < LONG_LIVED_S):
         return False
     # A merge needs several slices like this one. Together they may be too large, span too much of
     # the retention, or take long to arrive.
-    merged_bytes = FEWEST * weight_of(one)
-    merged_s = FEWEST * (one.last_tick - one.first_tick) / 1e6
+    merged_bytes = FEWEST * weight_of(slice_)
+    merged_s = FEWEST * (slice_.last_tick - slice_.first_tick) / 1e6
     most_s = LONG_LIVED_S if age_s is None else min(LONG_LIVED_S, age_s / RETENTION_PARTS)
     return merged_bytes > slice_bytes_of(fold, vcid, settings) or merged_s > most_s
 

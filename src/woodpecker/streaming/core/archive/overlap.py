@@ -81,8 +81,8 @@ class Unrecorded:
     def abandon(self, part: Part) -> None:
         """Give up a part whose turn has come, and all that continue it [C430]."""
         if not part.is_abandoned:
-            for one in self._parts.pop(part.extension.vcid):
-                one.is_abandoned = True
+            for other in self._parts.pop(part.extension.vcid):
+                other.is_abandoned = True
 
     def last_slice(self, vcid: int) -> Slice | None:
         """Return a channel's newest slice, recorded or not, unless it lies below the start."""

@@ -53,9 +53,9 @@ def has_inexact_start(fold: Fold, vcid: int) -> bool:
     return not stored_start(fold, vcid, fold.vchannels[vcid].trim_before).is_exact
 
 
-def frees_much(fold: Fold, vcid: int, one: Slice) -> bool:
+def frees_much(fold: Fold, vcid: int, slice_: Slice) -> bool:
     """Return whether half of a large slice is removed, so that its purge should not wait."""
-    return 2 * removed_bytes(fold, vcid) > one.content_bytes
+    return 2 * removed_bytes(fold, vcid) > slice_.content_bytes
 
 
 def has_expired(fold: Fold, vcid: int, tick: int, now_us: int) -> bool:

@@ -21,8 +21,8 @@ def kept_from(channels: Iterable[Vchannel], *, aged: int, tail: int) -> int:
         aged: the first seq that is young enough for the channel that keeps messages longest.
     """
     wanted = (
-        max(one.seq, one.trim_before, 0 if one.retention_age_s is None else aged)
-        for one in channels
+        max(channel.seq, channel.trim_before, 0 if channel.retention_age_s is None else aged)
+        for channel in channels
     )
     return min(wanted, default=tail)
 

@@ -68,7 +68,9 @@ def is_archived(fold: Fold) -> bool:
         return True
     if fold.archives.follow_log or len(fold.aborted_txns) > MOST_ABORTS:
         return True
-    return any(one.compact or one.retention_bytes is not None for one in fold.policies.values())
+    return any(
+        policy.compact or policy.retention_bytes is not None for policy in fold.policies.values()
+    )
 
 
 def has_archive(fold: Fold) -> bool:
@@ -78,7 +80,7 @@ def has_archive(fold: Fold) -> bool:
 
 def may_have_objects(fold: Fold) -> bool:
     """Return whether a round may have written objects, even if none was ever recorded."""
-    return has_archive(fold) or any(one.trim_before for one in fold.vchannels.values())
+    return has_archive(fold) or any(vchannel.trim_before for vchannel in fold.vchannels.values())
 
 
 def log_low(fold: Fold, vcid: int) -> int:
@@ -142,9 +144,9 @@ def records_of(
 
 
 def _record(changes: list[Change], objects: Mapping[int, ArchiveObject]) -> ChangeArchives:
-    named = {one.token for change in changes for one in change.slices}
+    named = {slice_.token for change in changes for slice_ in change.slices}
     return ChangeArchives(
         objects=tuple(stored for token, stored in objects.items() if token in named),
-        extensions=tuple(one for one in changes if isinstance(one, Extension)),
-        replacements=tuple(one for one in changes if isinstance(one, Replacement)),
+        extensions=tuple(change for change in changes if isinstance(change, Extension)),
+        replacements=tuple(change for change in changes if isinstance(change, Replacement)),
     )

@@ -60,12 +60,12 @@ class Wanted(Struct, frozen=True, kw_only=True):
             at += 1
         return at
 
-    def is_at_start_of(self, one: Slice) -> bool:
+    def is_at_start_of(self, slice_: Slice) -> bool:
         """Return whether the first message of a slice is certain to be wanted."""
         return (
-            self.offset <= one.first_offset
-            and self.seq <= one.first_seq
-            and self.tick <= one.first_tick
+            self.offset <= slice_.first_offset
+            and self.seq <= slice_.first_seq
+            and self.tick <= slice_.first_tick
             and self.time_ms == _ANY_TIME
         )
 

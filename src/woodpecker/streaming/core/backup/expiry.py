@@ -54,7 +54,7 @@ class AgeLimits:
     def forget(self, kind: str, name: str) -> None:
         """Drop the decision for something that was not restored after all."""
         self.removed.pop((kind, name), None)
-        self.expiring = [one for one in self.expiring if one != (kind, name)]
+        self.expiring = [other for other in self.expiring if other != (kind, name)]
 
     def of_topic(self, topic: VchannelRecord, spans: Iterable[Span]) -> VchannelRecord:
         """Return the record with which a topic is restored."""
@@ -71,10 +71,10 @@ class AgeLimits:
     ) -> list[VchannelRecord]:
         """Do the same for all topics among the records of a backup. ``spans`` is by vcid."""
         channels, by_topic = list(channels), dict[str, list[Span]]()
-        for one in channels:
-            if one.vcid in spans:
-                by_topic.setdefault(one.topic or one.name, []).append(spans[one.vcid])
-        return [self.of_topic(one, by_topic.get(one.name, ())) for one in channels]
+        for channel in channels:
+            if channel.vcid in spans:
+                by_topic.setdefault(channel.topic or channel.name, []).append(spans[channel.vcid])
+        return [self.of_topic(channel, by_topic.get(channel.name, ())) for channel in channels]
 
 
 def span_of(fold: Fold, vcid: int) -> Span | None:

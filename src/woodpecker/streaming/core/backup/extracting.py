@@ -76,7 +76,7 @@ def offsets_of_groups(
         for txn in fold.open_txns.get(name, ()):
             is_commit = (txn.producer, txn.number) in decided
             offsets |= pending.close(name, txn.producer, is_commit=is_commit)
-        if found := {vcid: one for vcid, one in offsets.items() if vcid in vcids}:
+        if found := {vcid: offset for vcid, offset in offsets.items() if vcid in vcids}:
             yield name, found
 
 
@@ -85,7 +85,7 @@ def missing_copies(
 ) -> list[tuple[int, BroadcastCopy]]:
     """Return the vcids and copies to add, in their order, given the fold of each partition [C249]."""
     missing: list[tuple[int, BroadcastCopy]] = []
-    for record in sorted(broadcasts, key=lambda one: one.id):
+    for record in sorted(broadcasts, key=lambda broadcast: broadcast.id):
         lacking = [
             (vcid, copy)
             for (_, vcid), copy in broadcast_rules.copies_of(record).items()
@@ -126,9 +126,9 @@ def fold_after(sources: Sequence[Fold], level: int, added: int = 0) -> Fold:
         added: how many seqs and ticks to leave free for missing copies.
     """
     return empty_fold(
-        seq=max(one.next_seq for one in sources) + 1 + added,
-        tick=max(max(one.last_tick, one.limit) for one in sources) + added,
-        term=max(one.term for one in sources),
+        seq=max(source.next_seq for source in sources) + 1 + added,
+        tick=max(max(source.last_tick, source.limit) for source in sources) + added,
+        term=max(source.term for source in sources),
         level=level,
     )
 
@@ -154,7 +154,7 @@ def add_partition(
     )
     fold.policies.set(vcid, policy_of(topic.attributes))
     # The record may be older than a growth that the logs show.
-    if cuts := tuple(one for one in source.growths.of(old) if one.count <= topic.partitions):
+    if cuts := tuple(cut for cut in source.growths.of(old) if cut.count <= topic.partitions):
         fold.growths[vcid] = cuts
     for key in source.queues.keys_of(old):
         fold.queues.put((vcid, key[1]), source.queues[key])

@@ -143,12 +143,16 @@ class History:
 
     def originals_of(self, vcid: int) -> dict[int, int]:
         """Return the earlier vcids of a restored partition, with the ends that were restored."""
-        return {old: end for one in self.forks for old, end in one.originals.get(vcid, {}).items()}
+        return {
+            old: end for fork in self.forks for old, end in fork.originals.get(vcid, {}).items()
+        }
 
     def restored_end(self, vcid: int) -> int:
         """Return how many offsets a partition has in common with the last one of its name [C773]."""
-        restores = (one for one in self.forks if vcid in one.originals and not one.follows_other)
-        return next((one.offsets.get(vcid, 0) for one in restores), 0)
+        restores = (
+            fork for fork in self.forks if vcid in fork.originals and not fork.follows_other
+        )
+        return next((fork.offsets.get(vcid, 0) for fork in restores), 0)
 
     def end_of_term(self, term: int, vcid: int) -> int | None:
         """Return the offset at which a partition was cut off after ``term``, or None [C131]."""

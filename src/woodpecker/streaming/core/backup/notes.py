@@ -140,8 +140,8 @@ def strictest(notes: Sequence[AccessNote]) -> AccessNote:
 
     The result is safe because at least one of the notes is current [C1012].
     """
-    permits = set(notes[0].permits).intersection(*(one.permits for one in notes))
-    return _access_note(permits, (acl for one in notes for acl in one.denials))
+    permits = set(notes[0].permits).intersection(*(note.permits for note in notes))
+    return _access_note(permits, (acl for note in notes for acl in note.denials))
 
 
 def amended(noted: AccessNote, before: Rules, after: Rules) -> AccessNote:
@@ -174,7 +174,7 @@ def _with_valid_permits(rules: Rules, is_valid: Callable[[str], bool]) -> Rules:
         return is_valid(hashlib.sha256("\n".join(parts).encode()).hexdigest()[:16])
 
     def granted(kind: str, name: str, grants: Iterable[Grant]) -> tuple[Grant, ...]:
-        return tuple(one for one in grants if has(kind, name, one.right, one.names))
+        return tuple(grant for grant in grants if has(kind, name, grant.right, grant.names))
 
     def allows(acl: Acl) -> bool:
         kind = "prefix" if acl.is_prefix else "literal"
@@ -184,9 +184,11 @@ def _with_valid_permits(rules: Rules, is_valid: Callable[[str], bool]) -> Rules:
         name, certificate = user.name, user.certificate
         return replace(
             user,
-            keys=tuple(one for one in user.keys if has("key", name, one.sha256.stored.hex())),
+            keys=tuple(key for key in user.keys if has("key", name, key.sha256.stored.hex())),
             passwords=tuple(
-                one for one in user.passwords if has("password", name, one.key.stored.hex())
+                password
+                for password in user.passwords
+                if has("password", name, password.key.stored.hex())
             ),
             certificate=certificate
             if certificate and has("certificate", name, certificate)
@@ -200,7 +202,7 @@ def _with_valid_permits(rules: Rules, is_valid: Callable[[str], bool]) -> Rules:
         users={name: limited(user) for name, user in rules.users.items() if has("user", name)},
         groups={name: held for name, held in groups.items() if held},
         acls=tuple(acl for acl in rules.acls if acl.is_deny or allows(acl)),
-        secrets=tuple(one for one in rules.secrets if has("secret", one)),
+        secrets=tuple(secret for secret in rules.secrets if has("secret", secret)),
     )
 
 
@@ -222,15 +224,22 @@ def next_settings(earlier: Collection[str], digest: str) -> str:
 
 def only_ids(known: KafkaBrokers) -> KafkaBrokers:
     """Return the record without the brokers' addresses."""
-    return replace(known, brokers=tuple(replace(one, addresses=()) for one in known.brokers))
+    return replace(known, brokers=tuple(replace(broker, addresses=()) for broker in known.brokers))
 
 
 def with_ids(stored: KafkaBrokers | None, noted: KafkaBrokers | None) -> KafkaBrokers | None:
     """Add the noted ids that the record lacks. Stored ids stay, because clients may know them."""
     if stored is None or noted is None:
         return stored or noted
-    nodes, numbers = {one.node for one in stored.brokers}, {one.number for one in stored.brokers}
-    lost = [one for one in noted.brokers if one.node not in nodes and one.number not in numbers]
+    nodes, numbers = (
+        {broker.node for broker in stored.brokers},
+        {broker.number for broker in stored.brokers},
+    )
+    lost = [
+        broker
+        for broker in noted.brokers
+        if broker.node not in nodes and broker.number not in numbers
+    ]
     return replace(stored, brokers=tuple(sorted((*stored.brokers, *lost), key=lambda b: b.number)))
 
 

@@ -73,13 +73,17 @@ def recovered_layout(layout: LayoutRecord, logs: Mapping[str, LogSummary]) -> La
     names = sorted(logs.keys() - known, key=number_of)
     origins = [origin for name in names if (origin := logs[name].origin)]
     decided = {
-        (one.cession.parent, one.seq)
-        for one in origins
-        if one.cession in ceded or logs[one.cession.child].is_used
+        (split.cession.parent, split.seq)
+        for split in origins
+        if split.cession in ceded or logs[split.cession.child].is_used
     }
-    added = [one for one in origins if (one.cession.parent, one.seq) in decided]
-    kept = {one.cession.child for one in added}
-    failed = [one for one in (*layout.cancelled, *layout.attempts) if kept.isdisjoint(one.children)]
+    added = [split for split in origins if (split.cession.parent, split.seq) in decided]
+    kept = {split.cession.child for split in added}
+    failed = [
+        attempt
+        for attempt in (*layout.cancelled, *layout.attempts)
+        if kept.isdisjoint(attempt.children)
+    ]
     return LayoutRecord(
         splits=(*layout.splits, *added),
         cancelled=tuple(failed),
@@ -102,10 +106,10 @@ def pin_in(holders: Holders, pchannel: str) -> str:
 def held_partitions(holders: Holders, logs: Mapping[str, LogSummary]) -> dict[int, Found]:
     """Return all partitions by vcid. A parent may still list those that it has given away."""
     return {
-        one.vcid: replace(one, mode=pin_in(holders, name))
+        partition.vcid: replace(partition, mode=pin_in(holders, name))
         for name, log in logs.items()
-        for one in log.partitions
-        if holders.of(name, one.vcid) == name
+        for partition in log.partitions
+        if holders.of(name, partition.vcid) == name
     }
 
 

@@ -69,7 +69,9 @@ def next_record(last: Stamp, random: str, *, has_noted: bool = False) -> StampRe
 
 def covers(record: StampRecord, stamps: Iterable[Stamp]) -> bool:
     """Return whether the metadata has all changes that these stamps stand for [C451]."""
-    return all(one.number < record.number or one == (record.number, record.token) for one in stamps)
+    return all(
+        stamp.number < record.number or stamp == (record.number, record.token) for stamp in stamps
+    )
 
 
 def continues(record: StampRecord, remembered: Stamp | None) -> bool:

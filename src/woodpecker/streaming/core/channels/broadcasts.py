@@ -119,7 +119,7 @@ def channel_of(target: VchannelRecord) -> str:
 def successors(done: BroadcastRecord, targets: Iterable[VchannelRecord]) -> list[VchannelRecord]:
     """Return the partitions that have been created under the names of a broadcast's targets."""
     vcids = dict(done.targets)
-    return [one for one in targets if one.vcid > vcids.get(one.name, one.vcid)]
+    return [target for target in targets if target.vcid > vcids.get(target.name, target.vcid)]
 
 
 def has_copy(
@@ -133,7 +133,7 @@ def has_copy(
     Args:
         originals, created_tick: as in the successor's read point.
     """
-    result = next(one for one in done.results if one.channel == successor.name)
+    result = next(other for other in done.results if other.channel == successor.name)
     if result.skipped:
         return False
     if not originals:
@@ -146,16 +146,18 @@ def continued(
     done: BroadcastRecord, new: BroadcastRecord, targets: Sequence[VchannelRecord]
 ) -> BroadcastRecord:
     """Add the other results of ``done`` to ``new``, which goes to ``targets`` alone [C890]."""
-    replaced = {one.name for one in targets}
+    replaced = {target.name for target in targets}
     # A new channel may have fewer partitions than the deleted one.
-    counts = {one.name: one.partitions for one in targets if not one.topic}
+    counts = {target.name: target.partitions for target in targets if not target.topic}
     results = tuple(
-        one for one in done.results if one.channel not in replaced and not _is_dropped(one, counts)
+        result
+        for result in done.results
+        if result.channel not in replaced and not _is_dropped(result, counts)
     )
     vcids, options = dict(done.targets), new.options
     if options is not None and options.partitions:
         options = replace(options, partitions=options.partitions + ((-1, 0),) * len(results))
-    kept = tuple((one.channel, vcids[one.channel]) for one in results)
+    kept = tuple((result.channel, vcids[result.channel]) for result in results)
     return replace(new, targets=new.targets + kept, results=results, options=options)
 
 
@@ -188,8 +190,8 @@ def partitions_of(targets: Sequence[VchannelRecord]) -> tuple[tuple[int, int], .
     """Return the ``partitions`` of a barrier's options."""
     channels: dict[str, int] = {}
     return tuple(
-        (channels.setdefault(channel_of(one), len(channels)), partition_number(one))
-        for one in targets
+        (channels.setdefault(channel_of(target), len(channels)), partition_number(target))
+        for target in targets
     )
 
 
@@ -238,11 +240,11 @@ def sendable(waiting: Iterable[AnyDue]) -> list[AnyDue]:
     """
     found: list[AnyDue] = []
     blocked: set[str] = set()
-    for one in waiting:
-        if one.is_ready and blocked.isdisjoint(one.orders):
-            found.append(one)
+    for due in waiting:
+        if due.is_ready and blocked.isdisjoint(due.orders):
+            found.append(due)
         else:
-            blocked |= one.orders
+            blocked |= due.orders
     return found
 
 

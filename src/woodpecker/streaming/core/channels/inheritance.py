@@ -101,7 +101,9 @@ def missing_queues(
             names = [
                 partition_name(topic, at) for at in range(known.partitions or first.partitions)
             ]
-            keys = [(channels[one].vcid, name) for one in names if one in channels]
+            keys = [
+                (channels[partition].vcid, name) for partition in names if partition in channels
+            ]
             settings = next((queues[key] for key in keys if key in queues), SHARE_DEFAULTS)
             # A queue of native workers is completed from the beginning of a partition [C93].
             if not settings.holds:

@@ -119,8 +119,8 @@ def journals_problem(journals: Iterable[NodeRecord]) -> str:
     One of three may be stopped, so that channels can be created during a rolling restart.
     """
     needed = Options().replicas
-    active = [one for one in journals if one.state is NodeState.ACTIVE]
-    running = sum(one.is_up for one in active)
+    active = [journal for journal in journals if journal.state is NodeState.ACTIVE]
+    running = sum(record.is_up for record in active)
     if len(active) < needed:
         return (
             f"mode quorum needs {needed} journals, and this cluster has {len(active)}: start "

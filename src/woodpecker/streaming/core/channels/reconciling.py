@@ -88,8 +88,8 @@ def keeping_both(old: Retention, new: Retention) -> Retention:
     return Retention(_larger(old.age_s, new.age_s), policy)
 
 
-def _larger(one: int | None, other: int | None) -> int | None:
-    return None if one is None or other is None else max(one, other)
+def _larger(first: int | None, other: int | None) -> int | None:
+    return None if first is None or other is None else max(first, other)
 
 
 def unsettled(topic: VchannelRecord, least_version: int) -> VchannelRecord:
@@ -126,34 +126,38 @@ def marked_records(
         topic = parts.pop(name, None)
         if topic is not None and not _has_lost_a_partition(topic, gone):
             topic, *others = _marked_topic(topic, parts, held)
-            kept = [one for one in (topic, *others) if one.state in ALIVE]
-            counts = (growth.last_count(cuts.get(one.vcid, ())) for one in kept)
+            kept = [partition for partition in (topic, *others) if partition.state in ALIVE]
+            counts = (growth.last_count(cuts.get(partition.vcid, ())) for partition in kept)
             yield from (marked_if_growing(topic, counts), *others)
         else:
             # Partitions are deleted only with their topic, and a deletion cannot be undone [C11].
-            yield from (_deleting(one) for one in (topic, *parts.values()) if one is not None)
+            yield from (
+                _deleting(partition)
+                for partition in (topic, *parts.values())
+                if partition is not None
+            )
 
 
 def _has_lost_a_partition(topic: VchannelRecord, gone: Mapping[str, VchannelRecord]) -> bool:
     found = (gone.get(partition_name(topic.name, index)) for index in range(1, topic.partitions))
     # A lower vcid is the tombstone of an earlier topic with this name.
-    return any(one is not None and one.topic and one.vcid > topic.vcid for one in found)
+    return any(record is not None and record.topic and record.vcid > topic.vcid for record in found)
 
 
 def _marked_topic(
     topic: VchannelRecord, parts: Mapping[str, VchannelRecord], held: Mapping[int, Retention]
 ) -> Iterator[VchannelRecord]:
-    found = [held[one.vcid] for one in (topic, *parts.values()) if one.vcid in held]
+    found = [held[record.vcid] for record in (topic, *parts.values()) if record.vcid in held]
     wanted = retention_of(topic)
-    if not all(agrees(one, wanted) for one in found):
-        topic = unsettled(topic, max(one.policy.version for one in found) + 1)
+    if not all(agrees(retention, wanted) for retention in found):
+        topic = unsettled(topic, max(retention.policy.version for retention in found) + 1)
     names = (partition_name(topic.name, index) for index in range(1, topic.partitions))
     listed = set(takewhile(parts.__contains__, names))
     if topic.state is Life.ACTIVE and len(listed) + 1 < topic.partitions:
         # The topic grew while the backup was reading the records.
         count = len(listed) + 1
         topic = replace(topic, partitions=count, covered=min(topic.covered, count))
-        parts = {name: one if name in listed else _deleting(one) for name, one in parts.items()}
+        parts = {name: part if name in listed else _deleting(part) for name, part in parts.items()}
     yield from (topic, *parts.values())
 
 

@@ -60,9 +60,13 @@ def generated_names(records: Records, found: Mapping[int, Found]) -> dict[int, s
 
     That happens if an earlier release went on with old metadata, and created a topic again.
     """
-    owners = {one.name: vcid for vcid, one in sorted(found.items())}
-    owners |= {name: one.vcid for name, one in records.items() if one.vcid in found}
-    return {vcid: f"recovered-{vcid}" for vcid, one in found.items() if owners[one.name] != vcid}
+    owners = {partition.name: vcid for vcid, partition in sorted(found.items())}
+    owners |= {name: record.vcid for name, record in records.items() if record.vcid in found}
+    return {
+        vcid: f"recovered-{vcid}"
+        for vcid, partition in found.items()
+        if owners[partition.name] != vcid
+    }
 
 
 def recovered(
@@ -75,14 +79,16 @@ def recovered(
         is_gone: says whether the log of a record that is not among them has deleted its channel.
     """
     after = {
-        name: replace(one, state=Life.DELETED) if one.vcid not in found and is_gone(one) else one
-        for name, one in records.items()
+        name: replace(record, state=Life.DELETED)
+        if record.vcid not in found and is_gone(record)
+        else record
+        for name, record in records.items()
     }
     # A topic has a lower vcid than its partitions, so it gets its record first.
-    for vcid, one in sorted(found.items()):
-        before = after.get(one.name)
+    for vcid, partition in sorted(found.items()):
+        before = after.get(partition.name)
         if before is None or before.vcid != vcid or before.state is Life.DELETED:
-            after[one.name] = _new_record(one, after)
+            after[partition.name] = _new_record(partition, after)
     for topic in list(after.values()):
         if topic.vcid in found and not topic.topic and topic.state in reconciling.ALIVE:
             after[topic.name] = _following_logs(topic, after, found)
@@ -92,24 +98,24 @@ def recovered(
     return after
 
 
-def _new_record(one: Found, records: Records) -> VchannelRecord:
-    name, _, number = one.name.rpartition(":")
+def _new_record(partition: Found, records: Records) -> VchannelRecord:
+    name, _, number = partition.name.rpartition(":")
     topic = records.get(name)
     is_partition = (
         topic is not None
         and not topic.topic
         and topic.state in reconciling.ALIVE
-        and topic.vcid < one.vcid
+        and topic.vcid < partition.vcid
         and number.isdecimal()
-        and partition_name(name, int(number)) == one.name
+        and partition_name(name, int(number)) == partition.name
     )
     return VchannelRecord(
-        name=one.name,
-        vcid=one.vcid,
-        pchannel=one.pchannel,
+        name=partition.name,
+        vcid=partition.vcid,
+        pchannel=partition.pchannel,
         state=Life.ACTIVE,
-        retention_age_s=one.retention.age_s,
-        attributes=with_mark(((PREFIX + MODE, one.mode),) if one.mode else ()),
+        retention_age_s=partition.retention.age_s,
+        attributes=with_mark(((PREFIX + MODE, partition.mode),) if partition.mode else ()),
         topic=name if is_partition else "",
         covered=1,
     )
@@ -135,15 +141,15 @@ def _following_logs(
         and part.state is not Life.DELETED
     ):
         parts.append(part)
-    held = [found[one.vcid] for one in parts if one.vcid in found]
+    held = [found[partition.vcid] for partition in parts if partition.vcid in found]
     topic = replace(topic, partitions=len(parts), covered=min(topic.covered, len(parts)))
-    topic = reconciling.marked_if_growing(topic, [one.divided_by for one in held])
-    return _with_retention(_with_source(topic, held), [one.retention for one in held])
+    topic = reconciling.marked_if_growing(topic, [partition.divided_by for partition in held])
+    return _with_retention(_with_source(topic, held), [partition.retention for partition in held])
 
 
 def _with_source(topic: VchannelRecord, held: Sequence[Found]) -> VchannelRecord:
     attributes = topic.attributes
-    if not any(one.is_mirror for one in held):
+    if not any(partition.is_mirror for partition in held):
         attributes = source.without_source(attributes)
     elif source.source_of(attributes) is None:
         former = source.former_source_of(attributes)
@@ -153,19 +159,23 @@ def _with_source(topic: VchannelRecord, held: Sequence[Found]) -> VchannelRecord
 
 def _with_retention(topic: VchannelRecord, held: Sequence[Retention]) -> VchannelRecord:
     stored = reconciling.retention_of(topic)
-    version = max(one.policy.version for one in held)
+    version = max(retention.policy.version for retention in held)
     # The last step of a creation sends the policy, which the logs may therefore still lack.
     is_creating = topic.state is Life.CREATING and not version
     if all(
-        one.age_s == stored.age_s if is_creating else reconciling.agrees(one, stored)
-        for one in held
+        retention.age_s == stored.age_s if is_creating else reconciling.agrees(retention, stored)
+        for retention in held
     ):
         return topic
     wanted = reduce(reconciling.keeping_both, held)
     attributes = with_policy(topic.attributes, wanted.policy)
     if wanted.age_s != stored.age_s:
         # The cluster's default may be old too, so the topic must not follow it.
-        attributes = tuple(one for one in without_mark(attributes) if one[0] != PREFIX + RETENTION)
+        attributes = tuple(
+            attribute
+            for attribute in without_mark(attributes)
+            if attribute[0] != PREFIX + RETENTION
+        )
     return replace(
         reconciling.unsettled(topic, version + 1),
         state=Life.ACTIVE,

@@ -427,7 +427,7 @@ def _formers_first(
         return memory, None
     since_ms = now_ms if memory.released_ms is None else memory.released_ms
     until_ms = since_ms + timing.release_timeout_ms
-    if any(one.is_sick for one in view.formers):
+    if any(former.is_sick for former in view.formers):
         until_ms = min(until_ms, since_ms + SICK_RELEASE_MS)
     if now_ms >= until_ms and memory.released_ms is not None:
         return memory, None

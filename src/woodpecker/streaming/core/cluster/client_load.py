@@ -70,22 +70,22 @@ def with_clients(reports: Sequence[LogTraffic], load: ClientLoad) -> Sequence[Lo
     """Return the reports of a process's logs with that load. Connections follow the requests."""
     if not (load.slots or load.connection_us):
         return reports
-    given = {one.pchannel: one for one in reports}
+    given = {report.pchannel: report for report in reports}
     logs = [
         _with_slots(given.get(name) or LogTraffic(pchannel=name), load.slots.get(name, {}))
         for name in {**given, **load.slots}
     ]
-    request_us = sum(sum(one.request_us) + one.coordination_us for one in logs)
+    request_us = sum(sum(log.request_us) + log.coordination_us for log in logs)
     factor = 1 + load.connection_us / max(request_us, 1)
     return [
         LogTraffic(
-            pchannel=one.pchannel,
-            vcids=one.vcids,
-            bytes_s=one.bytes_s,
-            request_us=tuple(round(factor * time_us) for time_us in one.request_us),
-            coordination_us=round(factor * one.coordination_us),
+            pchannel=log.pchannel,
+            vcids=log.vcids,
+            bytes_s=log.bytes_s,
+            request_us=tuple(round(factor * time_us) for time_us in log.request_us),
+            coordination_us=round(factor * log.coordination_us),
         )
-        for one in logs
+        for log in logs
     ]
 
 

@@ -12,7 +12,9 @@ from woodpecker.streaming.requests import PchannelInfo
 def disks_of(pchannels: Iterable[PchannelInfo]) -> list[DiskStatus]:
     """Return one status for each directory, sorted by name."""
     found: dict[str, DiskStatus] = {}
-    for disk in (one.status.disk for one in pchannels if one.status and one.status.disk):
+    for disk in (
+        pchannel.status.disk for pchannel in pchannels if pchannel.status and pchannel.status.disk
+    ):
         known = found.get(disk.directory) or DiskStatus(free_bytes=disk.free_bytes)
         found[disk.directory] = replace(
             disk,

@@ -24,18 +24,18 @@ def nodes_with_journals(
     ``journals`` is None if their records cannot be read.
     """
     if journals is None:
-        return [_waiting(one, f"the record of {_JOURNAL} to be readable") for one in nodes]
+        return [_waiting(node, f"the record of {_JOURNAL} to be readable") for node in nodes]
     needed = {
-        one.node: _wait_for(one)
-        for one in journals
-        if one.state in (NodeState.ACTIVE, NodeState.DRAINING)
+        journal.node: _wait_for(journal)
+        for journal in journals
+        if journal.state in (NodeState.ACTIVE, NodeState.DRAINING)
     }
-    return [_waiting(one, needed[one.node]) if one.node in needed else one for one in nodes]
+    return [_waiting(node, needed[node.node]) if node.node in needed else node for node in nodes]
 
 
 def without_journal(waits_for: str) -> str:
     """Return what a node waits for apart from its journal."""
-    return ", ".join(one for one in waits_for.split(", ") if _JOURNAL not in one)
+    return ", ".join(reason for reason in waits_for.split(", ") if _JOURNAL not in reason)
 
 
 def _waiting(node: NodeInfo, what: str) -> NodeInfo:

@@ -60,13 +60,13 @@ class HeldProducer:
 
 def held_producer(client: str, host: str, samples: Sequence[Sample]) -> HeldProducer | None:
     """Return what holds a producer back, or None if its last ``SAMPLES`` samples show nothing."""
-    requests = max((one.requests for one in samples), default=0)
-    full = [one for one in samples if one.requests == requests and one.batches]
+    requests = max((sample.requests for sample in samples), default=0)
+    full = [sample for sample in samples if sample.requests == requests and sample.batches]
     if len(samples) < SAMPLES or len(full) < MOSTLY * len(samples) or requests > WINDOW:
         return None
-    batches = [batch for one in full for batch in one.batches]
+    batches = [batch for sample in full for batch in sample.batches]
     largest = max(batches, key=lambda batch: batch.size_bytes)
-    if sum(_is_full(one, largest, requests) for one in batches) >= MOSTLY * len(batches):
+    if sum(_is_full(batch, largest, requests) for batch in batches) >= MOSTLY * len(batches):
         is_small = largest.size_bytes < LARGE_BYTES
         cause = SMALL_BATCHES if is_small else FEW_REQUESTS if requests < WINDOW else ""
     else:
@@ -93,8 +93,8 @@ def _is_full(batch: Batch, largest: Batch, requests: int) -> bool:
 
 def _partitions_take_turns(samples: Sequence[Sample]) -> bool:
     """Return whether each request has one partition, and there are far more of those than requests."""
-    if any(len(one.batches) > one.requests for one in samples):
+    if any(len(sample.batches) > sample.requests for sample in samples):
         return False
-    named = [{(batch.topic, batch.partition) for batch in one.batches} for one in samples]
-    is_spread = sum(len(one) == WINDOW for one in named) >= MOSTLY * len(named)
+    named = [{(batch.topic, batch.partition) for batch in sample.batches} for sample in samples]
+    is_spread = sum(len(partitions) == WINDOW for partitions in named) >= MOSTLY * len(named)
     return is_spread and len(set().union(*named)) > 2 * WINDOW

@@ -34,13 +34,13 @@ class Part:
 def parts_of(pchannels: Sequence[PchannelInfo], kinds: Mapping[str, Kind]) -> list[Part]:
     """Return the unpinned logs first. ``kinds`` has the mode of some or all logs, by their names."""
     parts = []
-    for pin in sorted({one.mode for one in pchannels}):
-        own = [one for one in pchannels if one.mode == pin]
-        statuses = [one.status for one in own if one.status is not None]
+    for pin in sorted({pchannel.mode for pchannel in pchannels}):
+        own = [pchannel for pchannel in pchannels if pchannel.mode == pin]
+        statuses = [pchannel.status for pchannel in own if pchannel.status is not None]
         parts.append(
             Part(
                 pin=pin,
-                kinds=frozenset(kinds[one.log] for one in own if one.log in kinds),
+                kinds=frozenset(kinds[pchannel.log] for pchannel in own if pchannel.log in kinds),
                 logs=len(own),
                 partitions=sum(status.vchannels for status in statuses),
                 bytes_s=sum(status.bytes_s for status in statuses),

@@ -115,7 +115,8 @@ def forecast(
         return modes
     usd = _crossing_usd(load.bytes_s, prices) * (1 - 1 / load.zones)
     return [
-        replace(one, producers_usd=usd, consumers_usd=usd * load.consumer_groups) for one in modes
+        replace(estimate, producers_usd=usd, consumers_usd=usd * load.consumer_groups)
+        for estimate in modes
     ]
 
 

@@ -47,12 +47,12 @@ class LogLoad:
 
         Traffic that an older leader did not report by slot is divided among all partitions.
         """
-        each = self.rates.get(UNKNOWN, IDLE).bytes_s / max(1, len(self.vcids))
+        share = self.rates.get(UNKNOWN, IDLE).bytes_s / max(1, len(self.vcids))
         counts = Counter(map(slot_of, sorted(self.vcids)))
         if self.coordination_us:
             counts[COORDINATION] = 0
         rows = ((slot, n, self.rates.get(slot, IDLE)) for slot, n in counts.items())
-        return {slot: (n, rate.bytes_s + n * each, rate.request_us) for slot, n, rate in rows}
+        return {slot: (n, rate.bytes_s + n * share, rate.request_us) for slot, n, rate in rows}
 
     @property
     def coordination_us(self) -> float:
@@ -385,7 +385,9 @@ def _steps(name: str, log: LogLoad, parts: Mapping[str, _Part]) -> list[Rebalanc
             source=log.node,
             target=node,
             partitions=parts[node].partitions,
-            slots=() if node == keeper else tuple(sorted(one.number for one in parts[node].slots)),
+            slots=()
+            if node == keeper
+            else tuple(sorted(slot.number for slot in parts[node].slots)),
         )
         for node in sorted(parts)
         if not node == keeper == log.node
@@ -426,8 +428,10 @@ def shares(
 
 def evens_traffic(processes: Sequence[ProcessShare]) -> bool:
     """Return whether a plan spreads the load clearly better, and not only idle partitions."""
-    before = sum(load_of(one.before_bytes_s, one.before_request_us) ** 2 for one in processes)
-    return sum(load_after(one) ** 2 for one in processes) < (1 - LEAST_PART) * before
+    before = sum(
+        load_of(process.before_bytes_s, process.before_request_us) ** 2 for process in processes
+    )
+    return sum(load_after(process) ** 2 for process in processes) < (1 - LEAST_PART) * before
 
 
 def hot_slots(logs: Mapping[str, LogLoad], nodes: Sequence[str]) -> list[tuple[str, SlotRate]]:
@@ -440,7 +444,7 @@ def hot_slots(logs: Mapping[str, LogLoad], nodes: Sequence[str]) -> list[tuple[s
         for slot, rate in log.rates.items()
         if slot not in (UNKNOWN, COORDINATION) and rate.load > least
     ]
-    return sorted(found, key=lambda one: -one[1].load)[:MOST_HOT]
+    return sorted(found, key=lambda pair: -pair[1].load)[:MOST_HOT]
 
 
 def added_per_month(bill: Bill | None, steps: Sequence[RebalanceStep]) -> float | None:

@@ -43,23 +43,23 @@ class Vitals:
     @property
     def store_fault(self) -> str:
         """Why a probe of the store has just failed, or ""."""
-        return next((one.store_fault for one in self.reports if one.store_fault), "")
+        return next((report.store_fault for report in self.reports if report.store_fault), "")
 
     @property
     def is_failing(self) -> bool:
         """Whether the probes of one of its nodes keep failing."""
-        return any(one.failing_ms >= FAILING_MS for one in self.reports)
+        return any(report.failing_ms >= FAILING_MS for report in self.reports)
 
     @property
     def is_witness(self) -> bool:
         """Whether it has shown that it could take over another member's logs."""
-        passing_ms = min((one.passing_ms for one in self.reports), default=0)
+        passing_ms = min((report.passing_ms for report in self.reports), default=0)
         return self.is_eligible and passing_ms >= WITNESS_MS
 
     @property
     def is_flooded(self) -> bool:
         """Whether one of its nodes has more work than it can do."""
-        return any(one.is_flooded for one in self.reports)
+        return any(report.is_flooded for report in self.reports)
 
     @property
     def is_excused(self) -> bool:
@@ -120,13 +120,15 @@ def judged(
 
 def inherited(before: Findings, diagnoses: Iterable[Diagnosis], now_ms: float) -> Findings:
     """Add the diagnoses of an earlier coordinator. Their probations start again."""
-    theirs = {one.member: Case(one, now_ms) for one in diagnoses}
+    theirs = {diagnosis.member: Case(diagnosis, now_ms) for diagnosis in diagnoses}
     return replace(before, cases={**theirs, **before.cases})
 
 
 def has_witness(suspect: str, members: Mapping[str, Vitals], sick: Collection[str]) -> bool:
     """Return whether another member does better, and could take the suspect's logs."""
-    return any(one.is_witness for name, one in members.items() if name not in (suspect, *sick))
+    return any(
+        vitals.is_witness for name, vitals in members.items() if name not in (suspect, *sick)
+    )
 
 
 def probation_ms(relapses: int) -> int:
@@ -138,14 +140,14 @@ def needs_witness(found: Findings, members: Mapping[str, Vitals]) -> bool:
     """Return whether there is trouble that no verdict explains, so that all members must probe."""
     sick = found.sick
     return any(_is_open(link, sick) for link in found.links) or any(
-        one.store_fault for name, one in members.items() if name not in sick
+        vitals.store_fault for name, vitals in members.items() if name not in sick
     )
 
 
 def common_fault(members: Mapping[str, Vitals]) -> str:
     """Return the store's answer if it keeps failing all members that report, or else ""."""
-    heard = [one for one in members.values() if one.reports]
-    return heard[0].store_fault if heard and all(one.is_failing for one in heard) else ""
+    heard = [vitals for vitals in members.values() if vitals.reports]
+    return heard[0].store_fault if heard and all(vitals.is_failing for vitals in heard) else ""
 
 
 def _with(found: Findings, case: Case) -> Findings:
@@ -171,10 +173,10 @@ def _reviewed(found: Findings, name: str, members: Mapping[str, Vitals], now_ms:
     )
     if not member.reports or member.store_fault or not is_linked:
         case = replace(case, unwell_ms=now_ms)
-    others = [one for other, one in members.items() if other not in sick and one.is_alive]
+    others = [vitals for other, vitals in members.items() if other not in sick and vitals.is_alive]
     has_proved = now_ms - case.unwell_ms >= probation_ms(case.diagnosis.relapses)
     is_best = member.is_witness and all(
-        one.is_failing or (is_linked and not one.is_eligible) for one in others
+        peer.is_failing or (is_linked and not peer.is_eligible) for peer in others
     )
     if has_proved or is_best or not others:
         return Case(replace(case.diagnosis, reason=""), now_ms)

@@ -207,9 +207,10 @@ def _shares(partitions: Mapping[str, float], loads: Mapping[str, float]) -> dict
 def _shares_after(
     steps: Sequence[RebalanceStep], logs: Mapping[str, LogLoad], nodes: Sequence[str]
 ) -> dict[str, float]:
-    found = [one for one in shares(logs, nodes, steps) if one.node in nodes]
+    found = [share for share in shares(logs, nodes, steps) if share.node in nodes]
     return _shares(
-        {one.node: one.after for one in found}, {one.node: load_after(one) for one in found}
+        {share.node: share.after for share in found},
+        {share.node: load_after(share) for share in found},
     )
 
 

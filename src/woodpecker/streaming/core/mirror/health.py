@@ -55,4 +55,4 @@ def decode(code: int) -> Health:
 
 def last_complete_ms(partitions: Iterable[Health]) -> int:
     """Return when a topic was last complete, or 0 if that is unknown."""
-    return min((one.complete_ms for one in partitions), default=0)
+    return min((health.complete_ms for health in partitions), default=0)

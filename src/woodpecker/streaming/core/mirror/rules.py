@@ -111,7 +111,7 @@ def offsets_to_remove(fold: Fold, group: str, seen: Mapping[int, int]) -> tuple[
     if has_moved(fold, group):
         return ()
     known = fold.groups.get(group, Group()).offsets
-    return tuple(vcid for vcid, one in known if seen.get(vcid) == one.offset)
+    return tuple(vcid for vcid, committed in known if seen.get(vcid) == committed.offset)
 
 
 def offsets_to_copy(
@@ -132,12 +132,12 @@ def offsets_to_copy(
     if not is_followed(fold, group):
         return ()
     before = fold.groups.get(group)
-    known = {vcid: one.offset for vcid, one in (before or Group()).offsets}
+    known = {vcid: offset.offset for vcid, offset in (before or Group()).offsets}
     own = known.keys() - copies_of(fold, group)
-    own.update(one.vcid for one in fold.pending_offsets.get(group, ()))
+    own.update(offset.vcid for offset in fold.pending_offsets.get(group, ()))
     current = {
-        vcid: one
-        for vcid, one in offsets.items()
+        vcid: offset
+        for vcid, offset in offsets.items()
         if vcid not in own and known.get(vcid, -1) == seen[vcid]
     }
     gains_type = subscribes and before is not None and before.generation is None

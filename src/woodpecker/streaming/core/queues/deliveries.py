@@ -152,12 +152,14 @@ class Deliveries:
     def is_overtaken_by(self, start: int) -> bool:
         """Whether it holds a message below the channel's start that has yet to be delivered [C1033]."""
         waiting = self.unread, self.ready, self.alone, self.delayed, self.blocked
-        return self.settings.holds and any(one.rows and one.rows[0][0] < start for one in waiting)
+        return self.settings.holds and any(
+            spans.rows and spans.rows[0][0] < start for spans in waiting
+        )
 
     def count_waiting(self, start: int, end: int) -> int:
         """Return how many offsets between the channel's start and its end wait for a worker."""
         admitted = self.ready, self.alone, self.blocked
-        kept = sum(one.count - count_of(one.within(0, start)) for one in admitted)
+        kept = sum(spans.count - count_of(spans.within(0, start)) for spans in admitted)
         return kept + count_of(self.unread.within(start, end))
 
     # --- workers and their credit ---
@@ -345,8 +347,8 @@ class Deliveries:
 
     def abandon(self, worker: int, ranges: Iterable[Range], loss: Loss) -> None:
         """Take back messages that a worker's program took, and had not finished when it ended."""
-        for one in ranges:
-            for first, end, lock in self._unlock(worker, *one):
+        for span in ranges:
+            for first, end, lock in self._unlock(worker, *span):
                 self._lose(first, end, lock, loss)
 
     def gives_up(self, lock: Lock, loss: Loss) -> bool:

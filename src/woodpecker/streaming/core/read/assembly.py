@@ -137,7 +137,11 @@ class Assembly(Generic[Content]):
         match body:
             # A grant applies to the whole pchannel.
             case Grant(producer=producer):
-                for txn in [id_ for id_, one in self._open.items() if one.producer == producer]:
+                for txn in [
+                    id_
+                    for id_, transaction in self._open.items()
+                    if transaction.producer == producer
+                ]:
                     self._drop(txn)
             case AbortTxn(txn=txn):
                 self._drop(txn)

@@ -231,11 +231,11 @@ class Marking:
 
     def keep_only(self, vcids: Container[int]) -> None:
         """Drop the marks of the other channels, which must have been deleted before the cut."""
-        self._courses = {vcid: one for vcid, one in self._courses.items() if vcid in vcids}
+        self._courses = {vcid: course for vcid, course in self._courses.items() if vcid in vcids}
 
     def part(self) -> Part:
         """Return the part before the cut. All batches before the cut must have been added."""
-        counted = sorted((vcid, one) for vcid, one in self._counted.items() if one.next)
+        counted = sorted((vcid, offsets) for vcid, offsets in self._counted.items() if offsets.next)
         marked, counts, marks = _column(), [], Marks()
         recent = defaultdict(list)
         for vcid, mark in self._last_batches:
@@ -250,8 +250,8 @@ class Marking:
             begin=self.begin,
             end=self._cut,
             vcids=array("q", [vcid for vcid, _ in counted]),
-            nexts=array("q", [one.next for _, one in counted]),
-            newest_ms=array("q", [one.newest_ms for _, one in counted]),
+            nexts=array("q", [offsets.next for _, offsets in counted]),
+            newest_ms=array("q", [offsets.newest_ms for _, offsets in counted]),
             marked=marked,
             ends=array("q", accumulate(counts)),
             marks=marks,

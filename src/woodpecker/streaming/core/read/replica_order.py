@@ -69,7 +69,10 @@ def deadlocked(stopped: Stopped) -> list[Barrier]:
     return [
         stopped[number]
         for barrier_id, number in sorted(one_of_each.items())
-        if any(one in stopped and stopped[one].id == barrier_id for one in awaited(number, stopped))
+        if any(
+            other in stopped and stopped[other].id == barrier_id
+            for other in awaited(number, stopped)
+        )
     ]
 
 
@@ -124,9 +127,9 @@ class Front(NamedTuple):
     keys: AbstractSet[bytes | None] | None = None
 
 
-def commute(one: Front, other: Front) -> bool:
+def commute(first: Front, other: Front) -> bool:
     """Whether the waiting messages of two partitions may be applied in any order."""
-    return one.keys is not None and other.keys is not None and one.keys.isdisjoint(other.keys)
+    return first.keys is not None and other.keys is not None and first.keys.isdisjoint(other.keys)
 
 
 def next_in_order(
@@ -136,17 +139,17 @@ def next_in_order(
 
     It returns None until enough has been heard of the partitions without waiting messages.
     """
-    ends = [(one.last, number) for number, one in fronts.items() if one.last is not None]
+    ends = [(front.last, number) for number, front in fronts.items() if front.last is not None]
     if not ends:
         return None
     last, number = end = min(ends)
-    earlier = [one for at, one in fronts.items() if at != number and (one.first, at) < end]
-    if any(one.last is None for one in earlier):
+    earlier = [front for at, front in fronts.items() if at != number and (front.first, at) < end]
+    if any(front.last is None for front in earlier):
         return None
     # Keys rarely meet in two partitions, and a strict merge would leave only tiny lists.
-    if all(commute(fronts[number], one) for one in earlier):
+    if all(commute(fronts[number], front) for front in earlier):
         return number, last + 1
-    (_, number), (tick, other), *_ = sorted((one.first, at) for at, one in fronts.items())
+    (_, number), (tick, other), *_ = sorted((front.first, at) for at, front in fronts.items())
     return number, tick + (number < other)
 
 

@@ -85,7 +85,7 @@ def log_of(pchannel: str) -> str:
 
 def holders_of(layout: LayoutRecord) -> Holders:
     """Return the index that finds the holder of each partition."""
-    return Holders(one.cession for one in layout.splits)
+    return Holders(split.cession for split in layout.splits)
 
 
 def child_record(holders: Holders, split: Split) -> PchannelRecord:
@@ -99,7 +99,7 @@ def child_record(holders: Holders, split: Split) -> PchannelRecord:
 
 def splits_of(layout: LayoutRecord, parent: str) -> tuple[Split, ...]:
     """Return the splits of one log, oldest first."""
-    return tuple(one for one in layout.splits if one.cession.parent == parent)
+    return tuple(split for split in layout.splits if split.cession.parent == parent)
 
 
 def ancestry(layout: LayoutRecord, pchannel: str) -> tuple[Split, ...]:
@@ -114,7 +114,7 @@ def ancestry(layout: LayoutRecord, pchannel: str) -> tuple[Split, ...]:
 
 def attempt_of(layout: LayoutRecord, parent: str) -> Attempt | None:
     """Return the undecided attempt to split a log, if there is one."""
-    return next((one for one in layout.attempts if one.parent == parent), None)
+    return next((attempt for attempt in layout.attempts if attempt.parent == parent), None)
 
 
 def begun(layout: LayoutRecord, parent: str, token: str, count: int) -> LayoutRecord:
@@ -123,9 +123,9 @@ def begun(layout: LayoutRecord, parent: str, token: str, count: int) -> LayoutRe
     It is unchanged if this attempt was cancelled meanwhile, or if there would be more than
     ``MOST_SPLITS`` children. The caller must therefore look for its token in the result.
     """
-    if any(one.token == token for one in (*layout.attempts, *layout.cancelled)):
+    if any(other.token == token for other in (*layout.attempts, *layout.cancelled)):
         return layout
-    reserved = sum(len(one.children) for one in layout.attempts if one.parent != parent)
+    reserved = sum(len(other.children) for other in layout.attempts if other.parent != parent)
     if len(layout.splits) + reserved + count > MOST_SPLITS:
         return layout
     if earlier := attempt_of(layout, parent):
@@ -138,7 +138,9 @@ def begun(layout: LayoutRecord, parent: str, token: str, count: int) -> LayoutRe
 
 def cancelled(layout: LayoutRecord, token: str) -> LayoutRecord:
     """Return the layout in which an attempt has failed, unless it was decided before [C205]."""
-    failed = layout.cancelled + tuple(one for one in layout.attempts if one.token == token)
+    failed = layout.cancelled + tuple(
+        attempt for attempt in layout.attempts if attempt.token == token
+    )
     return replace(layout, attempts=_without(layout, token), cancelled=failed[-KEPT_CANCELLED:])
 
 
@@ -151,4 +153,4 @@ def decided(layout: LayoutRecord, token: str, splits: Sequence[Split]) -> Layout
 
 
 def _without(layout: LayoutRecord, token: str) -> tuple[Attempt, ...]:
-    return tuple(one for one in layout.attempts if one.token != token)
+    return tuple(attempt for attempt in layout.attempts if attempt.token != token)

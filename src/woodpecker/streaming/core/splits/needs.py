@@ -40,9 +40,9 @@ class Needs:
 def needs_of(fold: Fold, first_seq: int) -> Needs:
     """Return the needs of a log that was split off at ``first_seq``, which is 0 if it was not."""
     objects = {
-        token: one.live_bytes
-        for token, one in fold.archive_objects.items()
-        if one.stored_in or one.others_bytes
+        token: obj.live_bytes
+        for token, obj in fold.archive_objects.items()
+        if obj.stored_in or obj.others_bytes
     }
     low = min(fold.low, needed_from(fold), first_seq)
     return Needs(seq=fold.next_seq, low=low, objects=objects)
@@ -79,14 +79,14 @@ def shared_bytes(
             continue
         report = reports.get(name)
         # A report from before a split leaves out the objects that were not shared until then.
-        if report is None or any(report.seq <= one.seq for one in splits_of(layout, name)):
+        if report is None or any(report.seq <= split.seq for split in splits_of(layout, name)):
             return []
         others.append(report.objects)
     lowered = [
         (token, live_bytes)
-        for token, one in fold.archive_objects.items()
-        if one.others_bytes
-        and (live_bytes := sum(other.get(token, 0) for other in others)) < one.others_bytes
+        for token, obj in fold.archive_objects.items()
+        if obj.others_bytes
+        and (live_bytes := sum(other.get(token, 0) for other in others)) < obj.others_bytes
     ]
     return [
         SharedBytes(others=tuple(lowered[first : first + MOST_SHARED]))

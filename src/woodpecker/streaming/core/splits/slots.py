@@ -60,10 +60,10 @@ class Holders:
 
     def __init__(self, cessions: Iterable[Cession] = ()) -> None:
         self.cessions = tuple(cessions)
-        self._parents = {one.child: one.parent for one in self.cessions}
+        self._parents = {cession.child: cession.parent for cession in self.cessions}
         self._by_parent: dict[str, list[Cession]] = {}
-        for one in self.cessions:
-            self._by_parent.setdefault(one.parent, []).append(one)
+        for cession in self.cessions:
+            self._by_parent.setdefault(cession.parent, []).append(cession)
 
     def of(self, pchannel: str, vcid: int) -> str:
         """Return the holder of a partition, starting from any log that has ever held it."""
@@ -73,12 +73,12 @@ class Holders:
 
     def children(self, pchannel: str) -> tuple[str, ...]:
         """Return the logs that were split off this one, oldest first."""
-        return tuple(one.child for one in self._by_parent.get(pchannel, ()))
+        return tuple(cession.child for cession in self._by_parent.get(pchannel, ()))
 
     def descendants(self, pchannel: str) -> tuple[str, ...]:
         """Return a log's children, each followed by its own descendants."""
         return tuple(
-            one for child in self.children(pchannel) for one in (child, *self.descendants(child))
+            name for child in self.children(pchannel) for name in (child, *self.descendants(child))
         )
 
     def ancestors(self, pchannel: str) -> tuple[str, ...]:

@@ -162,5 +162,5 @@ class Acks:
         return self.outstanding > 0 and self._runs + len(self._ranges_ahead()) >= self._most
 
 
-def _first(one: Range) -> Position:
-    return one[0]
+def _first(span: Range) -> Position:
+    return span[0]

@@ -98,6 +98,8 @@ def state_of(row: SubscriptionRow) -> CursorRecord:
         generation=row.generation,
         holder=row.holder,
         nonce=row.nonce,
-        ranges=tuple((Position(*one[:2]), Position(*one[2:])) for one in row.acknowledged.ranges),
+        ranges=tuple(
+            (Position(*span[:2]), Position(*span[2:])) for span in row.acknowledged.ranges
+        ),
         where=row.where,
     )

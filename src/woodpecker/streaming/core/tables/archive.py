@@ -70,8 +70,8 @@ class Archive(Struct, frozen=True, array_like=True):
         likely = self.at_offset(like[0].first_offset) if like else len(self.slices)
         numbers = range(len(self.slices))
         for number in chain(numbers[likely : likely + 1], reversed(numbers)):
-            one = self.slices[number]
-            if one.token == token and one.at == at:
+            slice_ = self.slices[number]
+            if slice_.token == token and slice_.at == at:
                 found = tuple(
                     each.location for each in self.slices[number : number + len(locations)]
                 )
@@ -130,21 +130,21 @@ class ObjectTable(Table[int, ArchiveObject]):
         self, slices: Iterable[Slice], new: Mapping[int, ArchiveObject], tick: int
     ) -> None:
         """Count slices as live. ``new`` describes the objects that may not be listed yet."""
-        for one in slices:
-            self._count(self.get(one.token) or new[one.token], one.size_bytes, tick)
+        for slice_ in slices:
+            self._count(self.get(slice_.token) or new[slice_.token], slice_.size_bytes, tick)
 
     def drop_slices(self, slices: Iterable[Slice], tick: int) -> None:
         """Count slices as dead, and forget the objects that have no other."""
-        for one in slices:
-            self._count(self[one.token], -one.size_bytes, tick)
+        for slice_ in slices:
+            self._count(self[slice_.token], -slice_.size_bytes, tick)
 
     def retaining_slices(self, archives: Iterable[Archive]) -> Steps[None]:
         """Keep the objects of one side of a split. The other side's slices stay live [C216]."""
         own: dict[int, int] = {}
 
         def add_up(slices: list[Slice]) -> None:
-            for one in slices:
-                own[one.token] = own.get(one.token, 0) + one.size_bytes
+            for slice_ in slices:
+                own[slice_.token] = own.get(slice_.token, 0) + slice_.size_bytes
 
         def divide(rows: list[ArchiveObject]) -> None:
             for known in rows:
@@ -154,7 +154,7 @@ class ObjectTable(Table[int, ArchiveObject]):
                     others = known.used_bytes - live_bytes
                     self.put(structs.replace(known, live_bytes=live_bytes, others_bytes=others))
 
-        yield from in_chunks(chain.from_iterable(one.slices for one in archives), add_up)
+        yield from in_chunks(chain.from_iterable(archive.slices for archive in archives), add_up)
         yield from in_chunks(list(self.values()), divide)
 
     def inheriting_from(self, parent: str) -> Steps[None]:
@@ -192,11 +192,11 @@ class ArchiveTable(VcidTable[Archive]):
     @property
     def follow_log(self) -> bool:
         """Whether there is an archive that is not partial."""
-        return any(not one.is_partial for one in self.values())
+        return any(not archive.is_partial for archive in self.values())
 
     def count_slices(self) -> int:
         """Return the number of slices of all channels."""
-        return sum(len(one.slices) for one in self.values())
+        return sum(len(archive.slices) for archive in self.values())
 
     def extend(self, change: Extension) -> None:
         """Append the slices of a round and move the end."""
@@ -263,9 +263,9 @@ class PolicyTable(VcidTable[Policy]):
             self[vcid] = policy
 
 
-def _share_of(one: ArchiveObject) -> int:
-    return one.size_bytes * one.live_bytes // one.used_bytes if one.others_bytes else one.size_bytes
+def _share_of(obj: ArchiveObject) -> int:
+    return obj.size_bytes * obj.live_bytes // obj.used_bytes if obj.others_bytes else obj.size_bytes
 
 
 def _content_of(slices: Iterable[Slice]) -> int:
-    return sum(one.content_bytes for one in slices)
+    return sum(slice_.content_bytes for slice_ in slices)

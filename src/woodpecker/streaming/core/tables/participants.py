@@ -201,8 +201,12 @@ class PendingOffsetTable(CoordinatorTable[tuple[PendingOffset, ...]]):
 
     def add(self, record: TxnOffsets) -> None:
         """Add a transaction's offsets, in place of its earlier ones for the same partitions."""
-        new = {(one.producer, one.vcid): one for one in record.offsets}
-        old = [one for one in self.get(record.group, ()) if (one.producer, one.vcid) not in new]
+        new = {(offset.producer, offset.vcid): offset for offset in record.offsets}
+        old = [
+            offset
+            for offset in self.get(record.group, ())
+            if (offset.producer, offset.vcid) not in new
+        ]
         self._keep(record.group, [*old, *new.values()])
 
     def overrule(self, record: Commit | Rebalance | Forget) -> None:
@@ -213,20 +217,20 @@ class PendingOffsetTable(CoordinatorTable[tuple[PendingOffset, ...]]):
         if isinstance(record, Commit):
             vcids = {vcid for vcid, _ in record.offsets}
         else:
-            vcids = set(record.vcids) or {one.vcid for one in pending}
-        self._keep(record.group, [one for one in pending if one.vcid not in vcids])
+            vcids = set(record.vcids) or {offset.vcid for offset in pending}
+        self._keep(record.group, [offset for offset in pending if offset.vcid not in vcids])
 
     def close(self, group: str, producer: int, *, is_commit: bool) -> dict[int, Committed]:
         """Remove a producer's pending offsets, and return by vcid those that take effect."""
         taken: dict[int, Committed] = {}
         kept = []
-        for one in reversed(self.get(group, ())):
-            if one.producer != producer:
-                if one.vcid not in taken:
-                    kept.append(one)
+        for offset in reversed(self.get(group, ())):
+            if offset.producer != producer:
+                if offset.vcid not in taken:
+                    kept.append(offset)
             elif is_commit:
-                taken[one.vcid] = Committed(
-                    offset=one.offset, leader_epoch=one.leader_epoch, metadata=one.metadata
+                taken[offset.vcid] = Committed(
+                    offset=offset.offset, leader_epoch=offset.leader_epoch, metadata=offset.metadata
                 )
         self._keep(group, kept[::-1])
         return taken

@@ -137,7 +137,7 @@ class ProducerTable(AgingTable[str, Session]):
         verdicts = sorted((*session.verdicts, verdict), key=order_of)
         self[producer] = structs.replace(
             session,
-            open=tuple(one for one in session.open if one != txn_id),
+            open=tuple(open_id for open_id in session.open if open_id != txn_id),
             verdicts=tuple(verdicts[-KEPT_VERDICTS:]),
             dropped=max([session.dropped, *map(order_of, verdicts[:-KEPT_VERDICTS])]),
         )
@@ -158,7 +158,7 @@ class ProducerTable(AgingTable[str, Session]):
         A session whose id names no channel may write to either side, so both keep it [C210].
         """
         for producer, session in list(self.items()):
-            still_open = tuple(one for one in session.open if one in open_txns)
+            still_open = tuple(open_id for open_id in session.open if open_id in open_txns)
             if (vcid := channel_of(producer)) and not keeps(vcid) and not still_open:
                 del self[producer]
             elif still_open != session.open:

@@ -81,7 +81,7 @@ def progressed(row: QueueRow, record: QueueProgress) -> QueueRow:
     finished = [(-1, row.first), *row.finished]
     rejected = _with(row.rejected, record.rejected, finished)
     returned = _with(row.returned, record.returned, finished)
-    done = [part for one in record.finished for part in missing(rejected, *one)]
+    done = [part for span in record.finished for part in missing(rejected, *span)]
     for first, end in done:
         include(finished, first, end)
     dead = row.dead
@@ -90,7 +90,7 @@ def progressed(row: QueueRow, record: QueueProgress) -> QueueRow:
         include(finished, first, end)
     if returned:
         again = [part for a, b, _ in record.returned for part in _overlap(rejected, a, b)]
-        closed = [*done, *record.dead, *(one[:2] for one in record.rejected), *again]
+        closed = [*done, *record.dead, *(span[:2] for span in record.rejected), *again]
         returned = _without(returned, closed)
     return QueueRow(
         settings=row.settings,
@@ -121,7 +121,7 @@ def _with(rows: _Rows[V], added: _Rows[V], finished: list[Range]) -> _Rows[V]:
 
 
 def _without(rows: _Rows[V], ranges: Iterable[Range]) -> _Rows[V]:
-    hit = [one for one in ranges if _overlap(rows, *one)] if rows else ()
+    hit = [span for span in ranges if _overlap(rows, *span)] if rows else ()
     if not hit:
         return rows
     spans = Spans(rows, count=0)

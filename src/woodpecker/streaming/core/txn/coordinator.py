@@ -108,7 +108,7 @@ def add_participants(
     if row is None:
         return _unknown(who)
     # Only a send fails in this way. In a commit, Kafka Streams recovers only from being fenced.
-    if has_timed_out(row, who) and all(one.vcid for one in participants):
+    if has_timed_out(row, who) and all(participant.vcid for participant in participants):
         return Refusal(kind=ErrorCode.INVALID, message=_timeout_text(row, who), reason=MUST_ABORT)
     if refusal := _not_holder(row, who):
         return refusal
@@ -117,7 +117,14 @@ def add_participants(
     if row.phase is not Phase.OPEN and (row.log_id != log_id or row.epoch > LAST_EPOCH):
         return _unknown(who)
     new = _not_added(row, participants)
-    if sum(size_of(one) for one in (*row.participants, *new) if not one.vcid) > GROUPS_MAX_BYTES:
+    if (
+        sum(
+            size_of(participant)
+            for participant in (*row.participants, *new)
+            if not participant.vcid
+        )
+        > GROUPS_MAX_BYTES
+    ):
         text = f"the names of a transaction's groups may take at most {GROUPS_MAX_BYTES} bytes together"
         return Refusal(kind=ErrorCode.INVALID, message=text)
     return _additions(who, new)
@@ -172,10 +179,10 @@ def verify_write(
     new = _not_added(row, participants)
     if not new:
         return ()
-    channels = {one.name for one in row.participants if one.vcid}
-    for one in new:
-        if not one.vcid or one.name not in channels:
-            return _bad_state(who, f"has not added {one.name!r} to its transaction")
+    channels = {participant.name for participant in row.participants if participant.vcid}
+    for participant in new:
+        if not participant.vcid or participant.name not in channels:
+            return _bad_state(who, f"has not added {participant.name!r} to its transaction")
     return _additions(who, new)
 
 
@@ -256,9 +263,9 @@ def concurrent(who: Holder) -> Refusal:
 
 def _not_added(row: TransactionalId, participants: Sequence[Participant]) -> list[Participant]:
     """Return the participants that the id's transaction lacks, each of them once [C209]."""
-    new = {one.key: one for one in participants}
-    for one in row.participants:
-        new.pop(one.key, None)
+    new = {participant.key: participant for participant in participants}
+    for participant in row.participants:
+        new.pop(participant.key, None)
     return list(new.values())
 
 

@@ -103,8 +103,9 @@ def unverified(who: Holder, why: str) -> Refusal:
 def holds_all(fold: Fold, pchannel: str, participants: Iterable[Participant]) -> bool:
     """Return whether a log has all these participants, and has ceded none to a child [C343]."""
     return all(
-        one.pchannel == pchannel and (not one.vcid or one.vcid in fold.offsets)
-        for one in participants
+        participant.pchannel == pchannel
+        and (not participant.vcid or participant.vcid in fold.offsets)
+        for participant in participants
     )
 
 

@@ -56,8 +56,10 @@ def without(row: TransactionalId, spares: Spares) -> TransactionalId:
     """Return the row with only the participants that its producer has added [C342]."""
     if not spares:
         return row
-    unclaimed = {one.participant.key for one in spares}
-    used = tuple(one for one in row.participants if one.key not in unclaimed)
+    unclaimed = {spare.participant.key for spare in spares}
+    used = tuple(
+        participant for participant in row.participants if participant.key not in unclaimed
+    )
     return replace(row, participants=used)
 
 
@@ -68,8 +70,11 @@ def left_by(row: TransactionalId | None, spares: Spares) -> Spares:
     """
     if row is None or row.phase is not Phase.ENDING or not row.is_commit:
         return ()
-    used = (Spare(one, row.number) for one in without(row, spares).participants[:SPARES_MAX])
-    return (*used, *(one for one in spares if row.number - one.number < KEPT_US))
+    used = (
+        Spare(participant, row.number)
+        for participant in without(row, spares).participants[:SPARES_MAX]
+    )
+    return (*used, *(spare for spare in spares if row.number - spare.number < KEPT_US))
 
 
 def add(
@@ -102,8 +107,8 @@ def _open_with_spares(
 
     Spares exist to save writes, so those that would need a second record are dropped.
     """
-    wanted = list({one.key: one for one in participants}.values())
-    listed = [*wanted, *(one.participant for one in spares[:SPARES_MAX])]
+    wanted = list({participant.key: participant for participant in participants}.values())
+    listed = [*wanted, *(spare.participant for spare in spares[:SPARES_MAX])]
     first = next(in_parts(listed, coordinator.size_of))
     if not wanted or len(first) <= len(wanted):
         return None
@@ -128,5 +133,5 @@ def verify(
 
 
 def _unclaimed(spares: Spares, participants: Sequence[Participant]) -> Spares:
-    claimed = {one.key for one in participants}
-    return tuple(one for one in spares if one.participant.key not in claimed)
+    claimed = {participant.key for participant in participants}
+    return tuple(spare for spare in spares if spare.participant.key not in claimed)

@@ -267,7 +267,9 @@ def describe(fold: Fold, producer: str, epoch: int, number: int) -> str | TxnOut
     """
     # Users know only the name, which has a session in each channel [C142]. At most one of those
     # has had this epoch.
-    sessions = {id_: one for id_, one in fold.sessions.items() if producer in (id_, name_of(id_))}
+    sessions = {
+        id_: other for id_, other in fold.sessions.items() if producer in (id_, name_of(id_))
+    }
     for id_, session in sessions.items():
         if epoch == session.epoch and open_txn(fold, id_, number) is not None:
             return OPEN
@@ -275,9 +277,9 @@ def describe(fold: Fold, producer: str, epoch: int, number: int) -> str | TxnOut
             if order_of(verdict) == (epoch, number):
                 return verdict
     may_be_evicted = producer not in sessions and fold.sessions.forgotten_tick >= 0
-    later = [one for one in sessions.values() if one.epoch >= epoch]
+    later = [other for other in sessions.values() if other.epoch >= epoch]
     if may_be_evicted or not later:
         return FORGOTTEN
-    if all(epoch < one.epoch and (epoch, number) > one.dropped for one in later):
+    if all(epoch < other.epoch and (epoch, number) > other.dropped for other in later):
         return TxnOutcome(epoch=epoch, number=number, reason=NEVER_BEGUN)
     return FORGOTTEN

@@ -97,7 +97,7 @@ class CompactionPass:
         self._loaded = loaded
         archive = leader.sequencer.fold.archives.of(vcid)
         self._clean_before = self.clean_offset = archive.clean_offset
-        unreadable = (one.end_offset for one in archive.slices if one.has_unreadable)
+        unreadable = (slice_.end_offset for slice_ in archive.slices if slice_.has_unreadable)
         # No tombstone from this offset on may go. The second pass finds it exactly.
         self._unreadable_offset = next(unreadable, 1 << 63)
         self._last_offset = archive.slices[-1].end_offset - 1 if archive.slices else -1
@@ -108,19 +108,19 @@ class CompactionPass:
 
         Raises: Damaged, Unavailable; InvalidRequest: a library is missing.
         """
-        most_keys = min(most_keys, sum(one.messages for one in due.dirty))
+        most_keys = min(most_keys, sum(slice_.messages for slice_ in due.dirty))
         first = max(self._clean_before, due.dirty[0].first_offset if due.dirty else 0)
         with (
             closing(KeyMap(most_keys, bytes.fromhex(self._leader.runtime.token()))) as keys,
             closing(Marks(first, MARKS_A_KEY * most_keys)) as marks,
         ):
-            for one in to_map(due):
-                if not self._is_wanted or not await self._map_slice(one, keys, marks):
+            for slice_ in to_map(due):
+                if not self._is_wanted or not await self._map_slice(slice_, keys, marks):
                     break
-            for one in due.to_read:
-                if not self._is_wanted or one.first_offset >= self.clean_offset:
+            for slice_ in due.to_read:
+                if not self._is_wanted or slice_.first_offset >= self.clean_offset:
                     return
-                async with aclosing(self._clean_slice(one, keys, marks)) as pieces:
+                async with aclosing(self._clean_slice(slice_, keys, marks)) as pieces:
                     async for cleaned in pieces:
                         yield cleaned
 

@@ -36,7 +36,7 @@ class _Job:
 
     @property
     def size_bytes(self) -> int:
-        return sum(one.size_bytes for one in self.due.to_read)
+        return sum(slice_.size_bytes for slice_ in self.due.to_read)
 
 
 class Compactor:
@@ -61,7 +61,7 @@ class Compactor:
             ):
                 loaded: Mapping[tuple[int, int], memoryview] = {}
                 if sum(job.size_bytes for job in jobs) <= most_bytes:
-                    slices = (one for job in jobs for one in job.due.to_read)
+                    slices = (slice_ for job in jobs for slice_ in job.due.to_read)
                     loaded = await leader.archive.read_many(slices)
                 with _Output(leader, self._pace) as output:
                     for job in jobs:
@@ -74,12 +74,14 @@ class Compactor:
         """Return how many keys each job may map, and the memory for them and the slices held."""
         settings = self._leader.settings
         largest_bytes = max(
-            max(one.size_bytes, one.content_bytes) for job in jobs for one in job.due.to_read
+            max(slice_.size_bytes, slice_.content_bytes)
+            for job in jobs
+            for slice_ in job.due.to_read
         )
         held_bytes = min(sum(job.size_bytes for job in jobs), settings.archive_object_bytes)
         slices_bytes = 2 * max(held_bytes, largest_bytes // MOST_SLICES)
         keys = min(
-            max(sum(one.messages for one in job.due.dirty) for job in jobs),
+            max(sum(slice_.messages for slice_ in job.due.dirty) for job in jobs),
             settings.compaction_max_keys,
             most_keys(part_bytes(settings.budget_bytes, Purpose.TIDYING), slices_bytes),
         )
@@ -188,7 +190,7 @@ class _Output(ExitStack):
             pending.tombstones_ends[old.location] = cleaned.tombstones_end
         pending.clean_offset, pending.pieces = clean_offset, []
         most_bytes = self._leader.settings.archive_object_bytes // 2
-        size_bytes = sum(one.size_bytes for one in (*self._written, self._new))
+        size_bytes = sum(obj.size_bytes for obj in (*self._written, self._new))
         self.is_full = size_bytes >= most_bytes or len(pending.slices) >= MOST_SLICES
 
     async def make_room(self) -> None:
@@ -205,13 +207,13 @@ class _Output(ExitStack):
         await store.write(self._new, self._pace)
         # Only listed slices are named, so the policy alone decides, and it admits either all of a
         # channel's replacements or none [C62].
-        changes = [one for vcid in pending for one in self._replacements(vcid)]
-        policies = {vcid: one.policy for vcid, one in pending.items()}
+        changes = [replacement for vcid in pending for replacement in self._replacements(vcid)]
+        policies = {vcid: waiting.policy for vcid, waiting in pending.items()}
         admitted = store.replace(changes, [*self._written, self._new], policies)
         self.close()
         self._new = self.enter_context(store.new_object())
         self._pending, self._written, self.is_full = {}, [], False
-        return {one.vcid for one in changes} - {one.vcid for one in admitted}
+        return {change.vcid for change in changes} - {replacement.vcid for replacement in admitted}
 
     def _replacements(self, vcid: int) -> Iterator[Replacement]:
         """Yield one for each run of adjacent slices, leaving out those that have expired."""
@@ -220,9 +222,9 @@ class _Output(ExitStack):
         clean_offset = archive.clean_offset
         for run in pending.runs_in(archive.slices):
             made = tuple(
-                structs.replace(one, tombstones_us=sequencer.clock_us) if is_new else one
+                structs.replace(slice_, tombstones_us=sequencer.clock_us) if is_new else slice_
                 for old in run
-                for one, is_new in pending.slices[old.location]
+                for slice_, is_new in pending.slices[old.location]
             )
             # They may go into several records, of which a crash can leave only the first.
             clean_offset = min(pending.clean_offset, run[-1].end_offset)

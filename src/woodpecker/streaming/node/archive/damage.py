@@ -34,9 +34,9 @@ class DamagedSlices:
                 self._name, vcid, error,
             )  # fmt: skip
 
-    def has(self, one: Slice) -> bool:
+    def has(self, slice_: Slice) -> bool:
         """Return whether a slice should be left alone for now."""
-        found = self._found.get(one.location) if self._found else None
+        found = self._found.get(slice_.location) if self._found else None
         return found is not None and self._runtime.monotonic_ms() < found[1]
 
     def any_of(self, slices: Iterable[Slice]) -> bool:

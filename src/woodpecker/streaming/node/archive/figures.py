@@ -107,12 +107,12 @@ class ArchiveFigures:
         self._set_debt()
 
     def _set_debt(self) -> None:
-        waiting = [one for one in self._due if one.seq > self._gathered_seq]
+        waiting = [due for due in self._due if due.seq > self._gathered_seq]
         now_ms = self._runtime.monotonic_ms()
         self.copying.set(
-            sum(one.size_bytes for one in waiting),
+            sum(due.size_bytes for due in waiting),
             spared_bytes=self._spared_bytes,
-            evicted_ms=now_ms + time_left_ms((one.evicted_ms for one in waiting), now_ms),
+            evicted_ms=now_ms + time_left_ms((due.evicted_ms for due in waiting), now_ms),
         )
 
     def recorded(self, seq: int, read_bytes: int) -> None:

@@ -53,10 +53,12 @@ class Join:
         indexes = await in_pool(self.index_of, self._old, MERGE_READS)
         await self.write(self._old, list(zip(self._old, indexes, strict=True)))
 
-    async def index_of(self, one: Slice) -> list[BlockInfo]:
+    async def index_of(self, slice_: Slice) -> list[BlockInfo]:
         """Read the index of an old slice."""
-        with self.reading(one) as where:
-            return decode_index(await self._store.read(one, 0, one.index_bytes), one, where=where)
+        with self.reading(slice_) as where:
+            return decode_index(
+                await self._store.read(slice_, 0, slice_.index_bytes), slice_, where=where
+            )
 
     async def write(
         self,
@@ -79,47 +81,54 @@ class Join:
             first = b"".join([index, *(data for _, data in head)])
             async with aclosing(self._bytes(first, sources)) as stream:
                 await store.write_stream(new, stream, self._pace, may_go_cold=not head)
-            change = Replacement(self._vcid, tuple(one.location for one in self._old), (made,))
+            change = Replacement(
+                self._vcid, tuple(slice_.location for slice_ in self._old), (made,)
+            )
             if not store.replace([change], [new], {self._vcid: self._policy}):
                 raise Abandoned
 
-    async def read(self, one: Slice, rows: Sequence[BlockInfo]) -> memoryview:
+    async def read(self, slice_: Slice, rows: Sequence[BlockInfo]) -> memoryview:
         """Read adjacent blocks with one request, unchecked."""
         length = rows[-1].at + rows[-1].size_bytes - rows[0].at
-        with self.reading(one):
-            return memoryview(await self._store.read(one, one.index_bytes + rows[0].at, length))
+        with self.reading(slice_):
+            return memoryview(
+                await self._store.read(slice_, slice_.index_bytes + rows[0].at, length)
+            )
 
     @contextmanager
-    def reading(self, one: Slice) -> Iterator[str]:
+    def reading(self, slice_: Slice) -> Iterator[str]:
         """Note a slice as damaged if the block fails to read it. Yield its name for errors."""
         fold = self._leader.sequencer.fold
         is_listed = self._store.is_listed(self._vcid, self._old[0])
         if not is_listed or fold.policies.of(self._vcid) != self._policy:
             raise Abandoned
         try:
-            yield self._store.where(one)
+            yield self._store.where(slice_)
         except StaleMetadata:
             raise
         except (Corrupt, NotFound) as error:
-            self._store.damaged.add(self._vcid, one.location, error)
+            self._store.damaged.add(self._vcid, slice_.location, error)
             raise Abandoned from error
 
     async def _bytes(self, first: bytes, sources: Sequence[Source]) -> AsyncGenerator[Buffer, None]:
         yield first
-        ranges = [(one, some) for one, rows in sources for some in in_portions(rows, READ_BYTES)]
+        ranges = [
+            (slice_, some) for slice_, rows in sources for some in in_portions(rows, READ_BYTES)
+        ]
         loads = (
             PrefetchLoad(
-                size_bytes=sum(row.size_bytes for row in rows), start=partial(self.read, one, rows)
+                size_bytes=sum(row.size_bytes for row in rows),
+                start=partial(self.read, slice_, rows),
             )
-            for one, rows in ranges
+            for slice_, rows in ranges
         )
         runtime = self._leader.runtime
         reads = in_order(runtime, loads, max_loads=2 * MERGE_READS, max_bytes=2 * READ_BYTES)
         async with closing(reads):
-            for one, rows in ranges:
+            for slice_, rows in ranges:
                 data = await anext(reads)
                 self._pace.start()
-                with self.reading(one) as where:
+                with self.reading(slice_) as where:
                     for row in rows:
                         check_block(data[row.at - rows[0].at :][: row.size_bytes], row, where=where)
                 await self._pace.rest()

@@ -253,9 +253,9 @@ class MergePlanner:
         first, last, job = old[0], old[-1], None
         is_due = fate is Fate.JOIN or fate is Fate.MERGE
         is_free = is_due and not any(
-            one.old[0].first_offset < last.end_offset
-            and first.first_offset < one.old[-1].end_offset
-            for one in search.merges
+            merge.old[0].first_offset < last.end_offset
+            and first.first_offset < merge.old[-1].end_offset
+            for merge in search.merges
         )
         if is_free and fate is Fate.JOIN and self._excess <= 0:
             known.costly_tick = self._needed_from(vcid, old)
@@ -339,11 +339,11 @@ class MergePlanner:
             for first in range(0, len(slices), STEP_SLICES):
                 some = slices[first : first + STEP_SLICES]
                 jobs += [
-                    Job(vcid, (one,), one.size_bytes, policy)
-                    for one in some
-                    if one.token in due
-                    and not (one.token in waiting and may_go_soon(fold, vcid, one, settings))
-                    and self._may_move(vcid, one, is_joining=is_joining)
+                    Job(vcid, (slice_,), slice_.size_bytes, policy)
+                    for slice_ in some
+                    if slice_.token in due
+                    and not (slice_.token in waiting and may_go_soon(fold, vcid, slice_, settings))
+                    and self._may_move(vcid, slice_, is_joining=is_joining)
                 ]
                 await self._count(len(some))
         return jobs
@@ -359,10 +359,10 @@ class MergePlanner:
         objects, ticks = list(table.values()), dict[int, int]()
         for first in range(0, len(objects), STEP_SLICES):
             some = objects[first : first + STEP_SLICES]
-            for one in some:
-                if one.dead_tick and is_worth_rewriting(one, now_us, settings, joined[one.token]):
-                    due.append(one)
-                    ticks[one.token] = self._due_ticks.get(one.token) or self._due_tick(one, now_us)
+            for obj in some:
+                if obj.dead_tick and is_worth_rewriting(obj, now_us, settings, joined[obj.token]):
+                    due.append(obj)
+                    ticks[obj.token] = self._due_ticks.get(obj.token) or self._due_tick(obj, now_us)
             await self._count(len(some))
         self._due_ticks = ticks
         since = zip(due, ticks.values(), strict=True)
@@ -381,27 +381,27 @@ class MergePlanner:
             some = objects[first : first + STEP_SLICES]
             found += [
                 PartlyDead(
-                    one.token, one.size_bytes, one.used_bytes,
-                    is_due=one.dead_tick < before_us and is_worth_rewriting(one, now_us, settings),
+                    obj.token, obj.size_bytes, obj.used_bytes,
+                    is_due=obj.dead_tick < before_us and is_worth_rewriting(obj, now_us, settings),
                 )
-                for one in some
-                if one.dead_tick
+                for obj in some
+                if obj.dead_tick
             ]  # fmt: skip
             await self._count(len(some))
         return await self._leader.disk.to_rewrite(found) if found else set()
 
-    def _may_move(self, vcid: int, one: Slice, *, is_joining: bool) -> bool:
+    def _may_move(self, vcid: int, slice_: Slice, *, is_joining: bool) -> bool:
         leader, settings = self._leader, self._leader.settings
-        stored = self._fold.archive_objects.get(one.token)
-        if stored is None or leader.archive.damaged.has(one):
+        stored = self._fold.archive_objects.get(slice_.token)
+        if stored is None or leader.archive.damaged.has(slice_):
             return False
         # Nothing records why bytes died under an earlier leader, but here joins are the likely cause.
         if (
             is_joining
             and stored.dead_tick < leader.archive.leader_tick
             and not leader.disk.room.is_short
-            and weight_of(one) >= settings.archive_block_bytes
-            and joining.may_be_joined(self._fold, vcid, one, settings)
+            and weight_of(slice_) >= settings.archive_block_bytes
+            and joining.may_be_joined(self._fold, vcid, slice_, settings)
         ):
             return is_worth_rewriting(
                 stored, leader.sequencer.clock_us, settings, stored.size_bytes
@@ -416,4 +416,4 @@ class MergePlanner:
 
 
 def _size_of(slices: tuple[Slice, ...]) -> int:
-    return sum(one.size_bytes for one in slices)
+    return sum(slice_.size_bytes for slice_ in slices)

@@ -89,10 +89,10 @@ class Merger:
         for number, vcid in enumerate(self._planner.channels(), 1):
             start = self._purges.look(vcid, is_inherited=is_inherited)
             if start is not None and leader.runtime.monotonic_ms() < until_ms:
-                one, policy = fold.archives[vcid].slices[0], fold.policies.of(vcid)
+                slice_, policy = fold.archives[vcid].slices[0], fold.policies.of(vcid)
                 try:
-                    async with self._streaming(one.size_bytes):
-                        await self._purges.purge(vcid, one, start, policy, pace)
+                    async with self._streaming(slice_.size_bytes):
+                        await self._purges.purge(vcid, slice_, start, policy, pace)
                 except Abandoned:
                     self._purges.note_abandoned(vcid, start)
                 except NotWritten as error:
@@ -108,7 +108,7 @@ class Merger:
         planner, runtime, budget = self._planner, self._leader.runtime, self._budget
         if not planner.backlog:
             return
-        self._figures.old_slices = sum(one.slices for one in planner.backlog.values())
+        self._figures.old_slices = sum(old_range.slices for old_range in planner.backlog.values())
         if budget.joining_old.locked() or runtime.monotonic_ms() < self._old_from_ms:
             return
         began_ms, interval_ms = runtime.monotonic_ms(), self._leader.settings.archive_interval_ms
@@ -197,7 +197,7 @@ class Merger:
     async def _write(self, jobs: Sequence[Job], work: Work) -> Sequence[Job]:
         """Write one object, and return the jobs that were recorded."""
         leader, pace, job = self._leader, self._pace(work), jobs[0]
-        size_bytes = sum(one.size_bytes for one in jobs)
+        size_bytes = sum(other.size_bytes for other in jobs)
         if size_bytes > self._built_bytes and not job.is_merge:
             try:
                 async with self._streaming(size_bytes):
@@ -208,8 +208,8 @@ class Merger:
             memory = leader.context.budget.memory
             async with self._budget.merging, memory.reserve(Purpose.TIDYING, 2 * size_bytes):
                 jobs = await self._build(jobs, pace)
-        for one in (one for job in jobs if job.is_join for one in job.old):
-            self._planner.joined_bytes[one.token] += one.size_bytes
+        for slice_ in (slice_ for job in jobs if job.is_join for slice_ in job.old):
+            self._planner.joined_bytes[slice_.token] += slice_.size_bytes
         if merged := sum(len(job.old) for job in jobs if len(job.old) > 1):
             leader.counts.add(names.Counter.STREAM_ARCHIVE_MERGED, merged)
         return jobs
@@ -223,7 +223,7 @@ class Merger:
 
     async def _build(self, jobs: Sequence[Job], pace: ArchivePace) -> list[Job]:
         store = self._leader.archive
-        found = await store.read_many([one for job in jobs for one in job.old])
+        found = await store.read_many([slice_ for job in jobs for slice_ in job.old])
         pace.start()
         sizes = [sum(map(weight_of, job.old)) for job in jobs]
         with ExitStack() as stack:
@@ -231,17 +231,19 @@ class Merger:
             for numbers in apart_by_size(sizes, self._leader.settings):
                 objects.append(new := stack.enter_context(store.new_object()))
                 for job in (jobs[number] for number in numbers):
-                    missing = [one for one in job.old if one.location not in found]
-                    for one in missing:
+                    missing = [slice_ for slice_ in job.old if slice_.location not in found]
+                    for slice_ in missing:
                         # This ignores a slice that has expired meanwhile.
-                        store.damaged.add(job.vcid, one.location, f"{store.where(one)} is missing")
+                        store.damaged.add(
+                            job.vcid, slice_.location, f"{store.where(slice_)} is missing"
+                        )
                     if not missing:
                         changes += await self._replacement(job, found, new, pace)
             found.clear()
             for new in objects:
                 await store.write(new, pace)
             admitted = store.replace(changes, objects, {job.vcid: job.policy for job in jobs})
-        locations = {one.old[0] for one in admitted}
+        locations = {replacement.old[0] for replacement in admitted}
         return [job for job in jobs if job.old[0].location in locations]
 
     async def _replacement(
@@ -254,17 +256,17 @@ class Merger:
         store, step_bytes = self._leader.archive, 0
         block_bytes = self._leader.settings.archive_block_bytes if job.is_merge else 0
         copier = BlockCopier(block_bytes, store.compression)
-        for one in job.old:
-            where = store.where(one)
+        for slice_ in job.old:
+            where = store.where(slice_)
             try:
-                for block, data in stored_blocks(found[one.location], one, where=where):
+                for block, data in stored_blocks(found[slice_.location], slice_, where=where):
                     copier.add(data, block, where=where)
                     step_bytes += block.raw_bytes + BLOCK_COST_BYTES
                     if step_bytes >= STEP_BYTES:
                         step_bytes = 0
                         await pace.rest()
             except Corrupt as error:
-                store.damaged.add(job.vcid, one.location, error)
+                store.damaged.add(job.vcid, slice_.location, error)
                 return []
         if len(job.old) == 1:
             made = new.add_copy(job.vcid, job.old[0], found[job.old[0].location])
@@ -273,7 +275,7 @@ class Merger:
             made, index = joined_slice(job.vcid, job.old, rows, new.token, new.size_bytes)
             new.add_made(job.vcid, made, [index, *parts])
         await pace.rest()
-        return [Replacement(job.vcid, tuple(one.location for one in job.old), (made,))]
+        return [Replacement(job.vcid, tuple(slice_.location for slice_ in job.old), (made,))]
 
     def _pace(self, work: Work) -> ArchivePace:
         return ArchivePace(self._leader.runtime, self._budget, work)

@@ -117,14 +117,14 @@ class Pipeline:
             await leader.settled()
         pace = ArchivePace(leader.runtime, budget, Work.COPYING)
         with ExitStack() as stack:
-            one = stack.enter_context(Round(leader, self._starts, pace, goal, unrecorded))
+            round_ = stack.enter_context(Round(leader, self._starts, pace, goal, unrecorded))
             object_bytes = leader.settings.archive_object_bytes
             reservation = await leader.context.budget.memory.acquire(
                 Purpose.ARCHIVING, self._portions.round_objects * object_bytes
             )
             upload = stack.enter_context(ExitStack())
             upload.callback(reservation.release)
-            await self._gather(one, scan, reservation)
+            await self._gather(round_, scan, reservation)
             reservation.shrink()
             objects = math.ceil(reservation.size_bytes / object_bytes)
             self._uploads += objects
@@ -138,31 +138,31 @@ class Pipeline:
 
         self._figures.rounds += 1
         previous = self._in_flight[-1] if self._in_flight else None
-        work = self._finish(one, objects, upload, previous)
+        work = self._finish(round_, objects, upload, previous)
         self._in_flight.append(leader.runtime.spawn(work, f"a round of {leader.name}"))
         # Unlike a `finally` in the task, this also runs if it is cancelled before its first step.
         self._in_flight[-1].add_done_callback(on_done)
 
-    async def _gather(self, one: Round, scan: LogScan, memory: WorkReservation) -> None:
+    async def _gather(self, round_: Round, scan: LogScan, memory: WorkReservation) -> None:
         try:
             await self._leader.disk.check_round()
-            await one.gather(scan, memory)
+            await round_.gather(scan, memory)
         except Exception:
             # Otherwise the rounds before a damaged block would be given up at every attempt.
             await asyncio.gather(*self._in_flight, return_exceptions=True)
             raise
-        self._figures.gathered(one.end_seq)
-        if one.end_seq >= one.goal.seq:
-            self._gathered = one.goal
+        self._figures.gathered(round_.end_seq)
+        if round_.end_seq >= round_.goal.seq:
+            self._gathered = round_.goal
 
     async def _finish(
-        self, one: Round, objects: int, upload: ExitStack, previous: asyncio.Task[None] | None
+        self, round_: Round, objects: int, upload: ExitStack, previous: asyncio.Task[None] | None
     ) -> None:
         leader, now_ms = self._leader, self._leader.runtime.monotonic_ms
         begun_ms, at_once = now_ms(), self._most_uploads
         with upload:
             try:
-                await one.upload(at_once)
+                await round_.upload(at_once)
             except Exception:
                 # Later rounds could not be recorded, so none begins while earlier ones finish.
                 self._has_failed = True
@@ -174,13 +174,13 @@ class Pipeline:
             )
         if previous is not None:
             await previous
-        await self._wait_for_followers(one)
-        await one.record()
-        self.recorded_seq = one.end_seq
-        self._figures.recorded(one.end_seq, one.read_bytes)
+        await self._wait_for_followers(round_)
+        await round_.record()
+        self.recorded_seq = round_.end_seq
+        self._figures.recorded(round_.end_seq, round_.read_bytes)
         self._on_recorded()
 
-    async def _wait_for_followers(self, one: Round) -> None:
+    async def _wait_for_followers(self, round_: Round) -> None:
         """Delay the record while consumers may still find its messages in memory.
 
         In a flood they leave sooner, and waiting longer would use up the rounds that may be in flight.
@@ -189,8 +189,8 @@ class Pipeline:
         # Until the record, the messages take their space twice.
         while not leader.disk.room.is_tight:
             tail = leader.tail.describe(leader.sequencer.acked)
-            age_ms = leader.runtime.monotonic_ms() - one.goal.noted_ms
-            delay_ms = timing.record_delay_ms(one.end_seq, age_ms, tail, leader.settings)
+            age_ms = leader.runtime.monotonic_ms() - round_.goal.noted_ms
+            delay_ms = timing.record_delay_ms(round_.end_seq, age_ms, tail, leader.settings)
             if delay_ms:
                 await leader.runtime.sleep_ms(min(delay_ms, most_ms))
             if delay_ms <= most_ms:

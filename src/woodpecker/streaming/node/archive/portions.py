@@ -75,7 +75,7 @@ class Portions:
         """Make so much due that less than a step of the log is left uncopied."""
         leader, figures = self._leader, self._leader.archive.figures
         new_bytes = leader.written_bytes - self._noted_bytes
-        young_bytes = new_bytes + sum(one.size_bytes for one in self._young)
+        young_bytes = new_bytes + sum(portion.size_bytes for portion in self._young)
         # An earlier leader, or a transaction that was open, may have left messages behind.
         is_left_behind = (
             not figures.has_due
@@ -84,7 +84,7 @@ class Portions:
         )
         if self._fold.uncopied and (is_left_behind or new_bytes >= step_bytes):
             self._note()
-            young_bytes = sum(one.size_bytes for one in self._young)
+            young_bytes = sum(portion.size_bytes for portion in self._young)
         while self._young and (is_left_behind or young_bytes >= step_bytes):
             young_bytes -= self._young[0].size_bytes
             self._take_oldest()
@@ -122,24 +122,24 @@ class Portions:
         """Make the newest portion that is old enough, or will soon leave memory, the goal."""
         leader, tail = self._leader, self._buffered()
         while self._young:
-            one = self._young[0]
-            age_ms = now_ms - one.goal.noted_ms
+            portion = self._young[0]
+            age_ms = now_ms - portion.goal.noted_ms
             is_old = age_ms >= leader.settings.archive_min_age_ms
-            is_early = one.goal.seq <= self._full_seq and timing.is_due_early(
-                one.begin, age_ms, tail
+            is_early = portion.goal.seq <= self._full_seq and timing.is_due_early(
+                portion.begin, age_ms, tail
             )
             if not (is_old or is_early):
                 return
             self._take_oldest()
 
     def _take_oldest(self) -> None:
-        leader, one = self._leader, self._young.popleft()
-        self.goal = one.goal
-        age_ms = leader.runtime.monotonic_ms() - one.begun_ms
+        leader, portion = self._leader, self._young.popleft()
+        self.goal = portion.goal
+        age_ms = leader.runtime.monotonic_ms() - portion.begun_ms
         leader.archive.figures.became_due(
-            one.goal.seq,
-            one.size_bytes,
-            timing.stay_ms(one.begin, age_ms, self._buffered()),
+            portion.goal.seq,
+            portion.size_bytes,
+            timing.stay_ms(portion.begin, age_ms, self._buffered()),
             (self.round_objects - 1) * leader.settings.archive_object_bytes,
         )
 

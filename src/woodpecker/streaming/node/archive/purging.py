@@ -54,7 +54,7 @@ class Purges:
     def look(self, vcid: int, *, is_inherited: bool) -> int | None:
         """Return the offset below which a channel is due for a purge. Call this in every pass."""
         leader, fold = self._leader, self._leader.sequencer.fold
-        if (one := purging.trimmed_slice(fold, vcid)) is None:
+        if (slice_ := purging.trimmed_slice(fold, vcid)) is None:
             self._trimmed.pop(vcid, None)
             return None
         start, now_ms = fold.offsets[vcid].start, leader.runtime.monotonic_ms()
@@ -67,24 +67,26 @@ class Purges:
         if known.is_expiring and known.age_s != limits_of(fold, vcid)[0]:
             known.done, known.is_expiring = -1, False
         # Damage may lie below the start, so each new start is tried in spite of it [C576].
-        if start == known.done or (earlier == known.abandoned and leader.archive.damaged.has(one)):
+        if start == known.done or (
+            earlier == known.abandoned and leader.archive.damaged.has(slice_)
+        ):
             return None
         if known.due_ms is None:
             wait_ms = purging.patience_ms(vcid, leader.settings, is_inherited=is_inherited)
             known.due_ms = now_ms + wait_ms
         is_still = start == earlier and not (is_new or known.is_expiring)
-        is_due = now_ms >= known.due_ms or (is_still and purging.frees_much(fold, vcid, one))
+        is_due = now_ms >= known.due_ms or (is_still and purging.frees_much(fold, vcid, slice_))
         return earlier if is_due and is_durable else None
 
     async def purge(
-        self, vcid: int, one: Slice, start: int, policy: Policy, pace: ArchivePace
+        self, vcid: int, slice_: Slice, start: int, policy: Policy, pace: ArchivePace
     ) -> None:
         """Remove a slice's messages below an offset that ``look`` returned. Raises: as ``Join``."""
-        sequencer, join = self._leader.sequencer, Join(self._leader, pace, vcid, (one,), policy)
+        sequencer, join = self._leader.sequencer, Join(self._leader, pace, vcid, (slice_,), policy)
         known = self._trimmed[vcid]
-        rows = await join.index_of(one)
+        rows = await join.index_of(slice_)
         border = sum(row.end_offset <= start for row in rows)
-        entries = await _entries(join, one, rows[border])
+        entries = await _entries(join, slice_, rows[border])
         kept = [entry for entry in entries if entry.end_offset > start]
         ticks = [row.last_tick for row in rows[:border]]
         ticks += [entry.last_tick for entry in entries if entry.end_offset <= start]
@@ -101,8 +103,8 @@ class Purges:
                 writer.add(entry)
             first, parts = writer.finish(0, 0)
             head = list(stored_blocks(memoryview(b"".join(parts)), first))
-            later = await _counted_from(join, one, rows, border + 1, pace)
-            await join.write((first, later), [(one, rows[border + 1 :])], head)
+            later = await _counted_from(join, slice_, rows, border + 1, pace)
+            await join.write((first, later), [(slice_, rows[border + 1 :])], head)
         known.due_ms, known.done, known.is_expiring = None, start, is_expiring
         known.age_s = age_s
 
@@ -111,9 +113,9 @@ class Purges:
         self._trimmed[vcid].abandoned = start
 
 
-async def _entries(join: Join, one: Slice, row: BlockInfo) -> list[Entry]:
-    data = await join.read(one, (row,))
-    with join.reading(one) as where:
+async def _entries(join: Join, slice_: Slice, row: BlockInfo) -> list[Entry]:
+    data = await join.read(slice_, (row,))
+    with join.reading(slice_) as where:
         return decode_block(data, row, where=where)
 
 
@@ -139,7 +141,7 @@ async def _rest_of(entry: Entry, start: int, pace: ArchivePace) -> Entry | None:
 
 
 async def _counted_from(
-    join: Join, one: Slice, rows: Sequence[BlockInfo], border: int, pace: ArchivePace
+    join: Join, slice_: Slice, rows: Sequence[BlockInfo], border: int, pace: ArchivePace
 ) -> Slice:
     """Return a slice's description with the counts of only the blocks from ``border`` on.
 
@@ -147,23 +149,25 @@ async def _counted_from(
     """
     if 2 * border < len(rows):
         with suppress(Abandoned):
-            gone, gone_bytes = await _counts(join, one, rows[:border], pace)
+            gone, gone_bytes = await _counts(join, slice_, rows[:border], pace)
             return structs.replace(
-                one, messages=one.messages - gone, content_bytes=one.content_bytes - gone_bytes
+                slice_,
+                messages=slice_.messages - gone,
+                content_bytes=slice_.content_bytes - gone_bytes,
             )
-    messages, content_bytes = await _counts(join, one, rows[border:], pace)
-    return structs.replace(one, messages=messages, content_bytes=content_bytes)
+    messages, content_bytes = await _counts(join, slice_, rows[border:], pace)
+    return structs.replace(slice_, messages=messages, content_bytes=content_bytes)
 
 
 async def _counts(
-    join: Join, one: Slice, rows: Sequence[BlockInfo], pace: ArchivePace
+    join: Join, slice_: Slice, rows: Sequence[BlockInfo], pace: ArchivePace
 ) -> tuple[int, int]:
     messages = content_bytes = 0
     for some in in_portions(rows, READ_BYTES):
-        data = await join.read(one, some)
+        data = await join.read(slice_, some)
         pace.start()
         for row in some:
-            with join.reading(one) as where:
+            with join.reading(slice_) as where:
                 found = decode_block(
                     data[row.at - some[0].at :][: row.size_bytes], row, where=where
                 )

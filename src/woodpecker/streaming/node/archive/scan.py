@@ -86,8 +86,8 @@ class LogScan:
         return block
 
     def _steps_in(self, block: Batch, begin: int) -> Iterator[Step]:
-        def is_earlier(one: LogBatch | PackedBatch) -> bool:
-            return (one.meta.seq if isinstance(one, LogBatch) else one.seq) < begin
+        def is_earlier(batch: LogBatch | PackedBatch) -> bool:
+            return (batch.meta.seq if isinstance(batch, LogBatch) else batch.seq) < begin
 
         batches = dropwhile(is_earlier, packed_pieces_of(block, self._leader.name))
         while step := list(islice(batches, BATCHES_A_STEP)):
@@ -100,4 +100,4 @@ async def batches_of(
     """Scan a single range, and unpack all its batches."""
     async with aclosing(LogScan(leader)) as scan, aclosing(scan.steps(pace, begin, end)) as steps:
         async for step in steps:
-            yield [one.unpack() if isinstance(one, PackedBatch) else one for one in step]
+            yield [batch.unpack() if isinstance(batch, PackedBatch) else batch for batch in step]

@@ -71,7 +71,11 @@ class SlowedTopics:
         return bool(self._state.limit_bytes_s or self._state.losing_ms or self._accounts)
 
     def _delayed_since(self, since_ms: float) -> set[str]:
-        return {topic for topic, one in self._accounts.items() if one.delayed_until_ms > since_ms}
+        return {
+            topic
+            for topic, account in self._accounts.items()
+            if account.delayed_until_ms > since_ms
+        }
 
     def _divide_limit(self, limit_bytes_s: int, passed_ms: float) -> dict[str, Account]:
         """Return an account for each topic that comes near its part of the log's limit."""
@@ -87,10 +91,12 @@ class SlowedTopics:
         accounts = {}
         # A delayed producer may send nothing for a while, and must not lose its limit for that.
         for topic in sorted(heavy | self._delayed_since(self._looked_ms - SLOWED_FOR_MS)):
-            one = self._accounts.get(topic) or Account(f"{topic} in {leader.name}", quota, topic)
+            account = self._accounts.get(topic) or Account(
+                f"{topic} in {leader.name}", quota, topic
+            )
             # What was spare under the old quota may not be under the new one.
-            one.quota, one.spare_bytes = quota, 0
-            accounts[topic] = one
+            account.quota, account.spare_bytes = quota, 0
+            accounts[topic] = account
         return accounts
 
     def _report(self, topics: set[str]) -> None:

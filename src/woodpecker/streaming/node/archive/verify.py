@@ -59,21 +59,21 @@ class ArchiveVerifier:
             number = archive.at_offset(offset)
             if number == len(archive.slices) or archive.slices[number].first_offset >= end_offset:
                 break
-            one = archive.slices[number]
+            slice_ = archive.slices[number]
             try:
-                await self._check_slice(fold, one, kept_in(fold, vcid), offset, into)
+                await self._check_slice(fold, slice_, kept_in(fold, vcid), offset, into)
             except NotFound as error:
                 # A leader may have merged or dropped the slice since the fold was loaded.
                 fold = await self._load()
-                if fold.archives.of(vcid).find((one.location,)) is None:
+                if fold.archives.of(vcid).find((slice_.location,)) is None:
                     continue
-                damage.append(self._corrupt(one, str(error)))
+                damage.append(self._corrupt(slice_, str(error)))
             except StaleMetadata:
                 raise
             except Corrupt as error:
                 # The original's traceback would keep the data in memory.
                 damage.append(Corrupt(str(error), where=error.where))
-            offset = one.end_offset
+            offset = slice_.end_offset
         if damage:
             rest = f"; nothing from offset {offset} on was checked"
             text = "; ".join(map(str, damage)) + (rest if len(damage) == MOST_NAMED else "")
@@ -102,61 +102,67 @@ class ArchiveVerifier:
 
     def _check_list(self, fold: Fold, vcid: int) -> None:
         archive, offset, seq = fold.archives.of(vcid), 0, 0
-        for one in archive.slices:
-            is_within = one.end_offset <= archive.end_offset and one.end_seq <= archive.end_seq
-            if one.first_offset < offset or one.first_seq < seq or not is_within:
+        for slice_ in archive.slices:
+            is_within = (
+                slice_.end_offset <= archive.end_offset and slice_.end_seq <= archive.end_seq
+            )
+            if slice_.first_offset < offset or slice_.first_seq < seq or not is_within:
                 raise self._corrupt(
-                    one, "it overlaps the slice before it or the end of the archive"
+                    slice_, "it overlaps the slice before it or the end of the archive"
                 )
-            offset, seq = one.end_offset, one.end_seq
+            offset, seq = slice_.end_offset, slice_.end_seq
 
     async def _check_slice(
-        self, fold: Fold, one: Slice, kept: Kept, counted: int, into: Verified
+        self, fold: Fold, slice_: Slice, kept: Kept, counted: int, into: Verified
     ) -> None:
         """Check a slice. It may have been joined with those below the offset ``counted``."""
-        stored = fold.archive_objects[one.token]
+        stored = fold.archive_objects[slice_.token]
         objects, name = self._lineage.objects_of(stored), name_of(stored)
 
         async def read(at: int, length: int) -> Buffer:
             return await objects.read(
-                name, start=one.at + at, length=length, storage=stored.storage
+                name, start=slice_.at + at, length=length, storage=stored.storage
             )
 
-        damaged = DamagedOffsets(f"log {self._log.name!r}, archive object {one.token:016x}")
+        damaged = DamagedOffsets(f"log {self._log.name!r}, archive object {slice_.token:016x}")
         begin: tuple[int, int, int] | None = None
         end, messages, repeated, is_whole = (0, 0, -1), 0, 0, True
-        async for block, data in read_blocks(read, one, self._where(one)):
+        async for block, data in read_blocks(read, slice_, self._where(slice_)):
             try:
                 entries = decode_block(data, block)
             except Corrupt:
                 if kept.needs(block):
-                    damaged.add(max(end[0], one.first_offset), block.end_offset)
+                    damaged.add(max(end[0], slice_.first_offset), block.end_offset)
                 end, is_whole = _end_of(block), False
                 continue
             for entry in entries:
                 if entry.offset < end[0] or entry.seq < end[1] or entry.tick <= end[2]:
-                    raise self._corrupt(one, f"offset {entry.offset} is out of order")
+                    raise self._corrupt(slice_, f"offset {entry.offset} is out of order")
                 begin, end = begin or (entry.offset, entry.seq, entry.tick), _end_of(entry)
                 messages += entry.messages
                 repeated += entry.messages if entry.offset < counted else 0
             if end != _end_of(block):
-                raise self._corrupt(one, f"its index is wrong at offset {block.end_offset}")
+                raise self._corrupt(slice_, f"its index is wrong at offset {block.end_offset}")
         damaged.check()
-        listed = (one.first_offset, one.first_seq, one.first_tick), _end_of(one), one.messages
+        listed = (
+            (slice_.first_offset, slice_.first_seq, slice_.first_tick),
+            _end_of(slice_),
+            slice_.messages,
+        )
         if is_whole and (begin, end, messages) != listed:
-            raise self._corrupt(one, "it does not hold the messages that the log lists for it")
+            raise self._corrupt(slice_, "it does not hold the messages that the log lists for it")
         into.slices += 1
         into.messages += messages - repeated
-        into.bytes += one.size_bytes
+        into.bytes += slice_.size_bytes
 
-    def _where(self, one: Slice) -> str:
+    def _where(self, slice_: Slice) -> str:
         return (
-            f"log {self._log.name!r}, slice of offsets {one.first_offset} to {one.end_offset - 1} "
-            f"in archive object {one.token:016x}"
+            f"log {self._log.name!r}, slice of offsets {slice_.first_offset} to "
+            f"{slice_.end_offset - 1} in archive object {slice_.token:016x}"
         )
 
-    def _corrupt(self, one: Slice, text: str) -> Corrupt:
-        return Corrupt(f"{self._where(one)}: {text}", where=self._where(one))
+    def _corrupt(self, slice_: Slice, text: str) -> Corrupt:
+        return Corrupt(f"{self._where(slice_)}: {text}", where=self._where(slice_))
 
 
 def _end_of(part: Entry | BlockInfo | Slice) -> tuple[int, int, int]:

@@ -26,7 +26,7 @@ async def find_outcome(
 
     Raises: Refused: a log that may know it cannot be asked.
     """
-    path = [one.cession.child for one in reversed(ancestry(leader.layout, leader.name))]
+    path = [split.cession.child for split in reversed(ancestry(leader.layout, leader.name))]
     session, seqs = alias_along(request.producer, request.epoch, path), first_seqs(leader)
     aliases = aliases_of(session.producer, session.epoch, leader.name, seqs)
     is_complete = len(aliases) > len(seqs)

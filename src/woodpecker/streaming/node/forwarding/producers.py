@@ -29,7 +29,7 @@ from woodpecker.streaming.ports import Stream
 
 def first_seqs(leader: PchannelLeader) -> dict[str, int]:
     """Return the seq at which each of a leader's children began."""
-    return {one.cession.child: one.seq for one in splits_of(leader.layout, leader.name)}
+    return {split.cession.child: split.seq for split in splits_of(leader.layout, leader.name)}
 
 
 @dataclass(slots=True, kw_only=True)
@@ -211,7 +211,7 @@ class ForwardingProduce(ForwardingStream[ProduceDown, ProduceUp]):
 
     def _end(self) -> None:
         # An orderly end would tell the client that its unanswered batches were not written.
-        if not self._has_ended and any(one.unanswered for one in self._sessions.values()):
+        if not self._has_ended and any(other.unanswered for other in self._sessions.values()):
             self._client.cut()
         super()._end()
         for session in self._sessions.values():

@@ -94,7 +94,11 @@ class ForwardingConsume(_ForwardingReaders[ConsumeDown, ConsumeUp]):
             case frames.Progress() if not frame.consumers:
                 # The client would apply it to all consumers, and those of other logs would resume
                 # at a position that is not theirs.
-                own = [n for n, one in self._readers.items() if one.log == log and one.has_started]
+                own = [
+                    n
+                    for n, reader in self._readers.items()
+                    if reader.log == log and reader.has_started
+                ]
                 return replace(frame, consumers=tuple(own)) if own else None
         return frame
 

@@ -59,7 +59,9 @@ class GroupRequests:
         self, leader: PchannelLeader, request: ListCopiedGroups, homes: int
     ) -> CopiedGroups:
         fold, groups = leader.sequencer.fold, []
-        asked = {one.vcid for one in request.partitions if await _topic_of(leader, one)}
+        asked = {
+            partition.vcid for partition in request.partitions if await _topic_of(leader, partition)
+        }
         for name in fold.groups:
             if vcids := copies_of(fold, name) & asked:
                 with suppress(Refused):
@@ -79,23 +81,31 @@ class GroupRequests:
         if commits:
             # The copy of the catalog may not know yet that a topic was promoted.
             await leader.context.catalog.sync()
-        topics = {one: topic for one in request.offsets if (topic := await _topic_of(leader, one))}
-        wanted = [one for one in topics if _is_change(one) and source_of(topics[one].attributes)]
+        topics = {
+            offset: topic
+            for offset in request.offsets
+            if (topic := await _topic_of(leader, offset))
+        }
+        wanted = [
+            offset
+            for offset in topics
+            if _is_change(offset) and source_of(topics[offset].attributes)
+        ]
         if wanted:
             leader.check_serving()
-            _remove(leader, name, [one for one in wanted if one.is_deleted])
-            _write(leader, request, [one for one in wanted if not one.is_deleted])
+            _remove(leader, name, [offset for offset in wanted if offset.is_deleted])
+            _write(leader, request, [offset for offset in wanted if not offset.is_deleted])
         stored, copies = dict(fold.groups.get(name, Group()).offsets), copies_of(fold, name)
         offsets = [
             CopiedOffset(
-                name=one.name,
-                vcid=one.vcid,
+                name=offset.name,
+                vcid=offset.vcid,
                 offset=found.offset,
                 metadata=found.metadata,
-                is_copy=one.vcid in copies,
+                is_copy=offset.vcid in copies,
             )
-            for one in topics
-            if (found := stored.get(one.vcid)) is not None
+            for offset in topics
+            if (found := stored.get(offset.vcid)) is not None
         ]
         # A user who names no topic of theirs must not learn which groups exist.
         reply = MirroredGroup(
@@ -141,10 +151,10 @@ def _write(leader: PchannelLeader, request: CommitMirrored, wanted: list[CopiedO
     subscribes = request.subscribes and not has_moved(leader.sequencer.fold, group)
     # The source's leader epoch is left out. A consumer would wait for a leader that has reached it.
     offsets = {
-        one.vcid: Committed(offset=one.offset, metadata=one.metadata, leader_epoch=-1)
-        for one in wanted
+        offset.vcid: Committed(offset=offset.offset, metadata=offset.metadata, leader_epoch=-1)
+        for offset in wanted
     }
-    seen, sequencer = {one.vcid: one.expected for one in wanted}, leader.sequencer
+    seen, sequencer = {offset.vcid: offset.expected for offset in wanted}, leader.sequencer
     if changed := offsets_to_copy(
         sequencer.fold, group, offsets, seen, sequencer.next_tick, subscribes=subscribes
     ):
@@ -155,7 +165,7 @@ def _write(leader: PchannelLeader, request: CommitMirrored, wanted: list[CopiedO
 
 
 def _remove(leader: PchannelLeader, group: str, deleted: list[CopiedOffset]) -> None:
-    seen = {one.vcid: one.expected for one in deleted}
+    seen = {offset.vcid: offset.expected for offset in deleted}
     if vcids := offsets_to_remove(leader.sequencer.fold, group, seen):
         parts = in_parts(vcids, lambda _: OFFSET_BYTES)
         leader.write_records(Forget(group=group, vcids=part) for part in parts)

@@ -73,7 +73,7 @@ class PartitionRequests:
             await self._look_up(request.vcids)
             states = [self._with_size(self._state(vcid)) for vcid in request.vcids]
         else:
-            await self._look_up([one.vcid for one in request.ranges])
+            await self._look_up([copied.vcid for copied in request.ranges])
             states = await together(self._append, request.ranges)
         await self._confirm()
         if self._leader.refusal is not None:
@@ -264,7 +264,9 @@ class PartitionRequests:
         self, judged: Mapping[int, Promote | Revert | Refusal | None], *, dry_run: bool
     ) -> Done:
         """Write the records without awaiting first, so that the decisions still hold [C5]."""
-        refusal = next((one for one in judged.values() if isinstance(one, Refusal)), None)
+        refusal = next(
+            (judgement for judgement in judged.values() if isinstance(judgement, Refusal)), None
+        )
         for vcid, record in judged.items():
             if isinstance(record, Promote | Revert) and refusal is None and not dry_run:
                 self._leader.write_record(record, vcid=vcid)

@@ -60,14 +60,16 @@ async def read_letters(leader: PchannelLeader, queue: Queue) -> Letters:
     for first, end, why in queue.rejected()[:ROUND_READS]:
         handouts, reached = await queue.read(first, end, last_read)
         count = len(found.letters)
-        there = merged((one.first, one.end) for one in handouts)
+        there = merged((given.first, given.end) for given in handouts)
         found.expired.extend(missing(there, first, reached))
         for handout in handouts:
             found.letters.extend(_letters_of(handout, source, why, leader.settings))
             found.offsets.extend(range(handout.first, handout.end))
             last_read = handout.chunk
             await budget.spend(LETTER_WORK * (handout.end - handout.first))
-        size_bytes += sum(len(one[0]) + LETTER_OVERHEAD_BYTES for one in found.letters[count:])
+        size_bytes += sum(
+            len(letter[0]) + LETTER_OVERHEAD_BYTES for letter in found.letters[count:]
+        )
         if size_bytes >= ROUND_BYTES:
             break
     return found

@@ -274,7 +274,7 @@ class Payloads:
         # One chunk stays, however large. A worker that only polls could otherwise never get it.
         # So does the one that is being unpacked, which would have to be validated again.
         in_use = next(reversed(self._unpacked), None)
-        for chunk in [one for one in self._sizes if one is not in_use][:-1]:
+        for chunk in [other for other in self._sizes if other is not in_use][:-1]:
             if self.size_bytes <= size_bytes:
                 break
             self._drop(chunk)

@@ -507,16 +507,16 @@ class Queue:
         for worker, given in handouts.items():
             # The callback of another worker on the same connection may have detached this one.
             if worker.ended is None:
-                for one in given:
-                    self._leader.counts.delivered(self.vcid, one.end - one.first, one.cost_bytes)
+                for run in given:
+                    self._leader.counts.delivered(self.vcid, run.end - run.first, run.cost_bytes)
                 worker.on_messages(given)
 
     def _charge(self, rates: Rates, handouts: Mapping[AttachedWorker, Sequence[Handout]]) -> None:
         for worker, given in handouts.items():
-            whole = {one.chunk for one in given if worker.gets_whole(one.chunk)}
+            whole = {run.chunk for run in given if worker.gets_whole(run.chunk)}
             sizes = [one.bytes_of(one.end - one.offset) for one in whole if one is not worker.paid]
             sizes += [
-                one.chunk.bytes_of(one.end - one.first) for one in given if one.chunk not in whole
+                run.chunk.bytes_of(run.end - run.first) for run in given if run.chunk not in whole
             ]
             self._quota.charge(rates, sum(sizes))
         # The turn may have ended before the credit did.
@@ -684,7 +684,7 @@ class AttachedWorker:
     def holds(self, ranges: Iterable[Range]) -> bool:
         """Return whether it holds the locks of all these messages."""
         state = self.queue.state
-        return not self.ended and all(state.holds(self.number, *one) for one in merged(ranges))
+        return not self.ended and all(state.holds(self.number, *span) for span in merged(ranges))
 
     def reclaim(self, generation: int, ranges: Iterable[Range]) -> Ranges:
         """Lock again what it held before it reconnected, and return what it does not get [C84].

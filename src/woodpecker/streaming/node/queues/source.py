@@ -59,7 +59,7 @@ class Stretch:
 
     def gaps(self) -> list[Range]:
         """Return the offsets that hold nothing for the queue."""
-        present = [one for chunk in self.chunks for one in chunk.present]
+        present = [span for chunk in self.chunks for span in chunk.present]
         return missing(present, self.first, self.end)
 
 

@@ -235,7 +235,7 @@ class ChannelReader:
         if self.assembly.next_seq >= self._serving.sequencer.acked:
             return None
         if self._attach():
-            return (one.content for one in self.from_tail() if isinstance(one.content, LogBatch))
+            return (slot.content for slot in self.from_tail() if isinstance(slot.content, LogBatch))
         return list(await self.from_log())
 
     def feed(self, batch: LogBatch) -> Delivery[LogBatch] | None:
@@ -259,10 +259,10 @@ class ChannelReader:
             if delivery.is_joined:
                 return await _joined(self._serving, delivery)
             pieces = [
-                one
-                if one.content
-                else Piece(meta=one.meta, content=await _content(self._serving, one))
-                for one in delivery.pieces
+                piece
+                if piece.content
+                else Piece(meta=piece.meta, content=await _content(self._serving, piece))
+                for piece in delivery.pieces
             ]
         except OutOfRange:
             self._move_to(delivery.position(delivery.skip), delivery.low)
@@ -343,7 +343,7 @@ async def _joined(serving: Serving, delivery: Delivery[LogBatch]) -> Delivery[Lo
         types=head.types[:1],
     )
     pieces = [Piece(meta=first.meta, content=LogBatch(first.meta, cost_of(message), message))]
-    pieces += [structs.replace(one, content=None) for one in others]
+    pieces += [structs.replace(piece, content=None) for piece in others]
     return structs.replace(delivery, pieces=tuple(pieces), is_joined=False)
 
 

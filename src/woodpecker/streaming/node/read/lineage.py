@@ -107,5 +107,7 @@ def _is_before(start: int | datetime, split: Split) -> bool:
 async def open_lineage(client: Client, layout: LayoutRecord, pchannel: str, log: Log) -> Lineage:
     """Open the ancestors of a pchannel's log. Raises: NotFound, Unavailable."""
     splits = ancestry(layout, pchannel)
-    parents = await asyncio.gather(*(client.open_log(log_of(one.cession.parent)) for one in splits))
+    parents = await asyncio.gather(
+        *(client.open_log(log_of(split.cession.parent)) for split in splits)
+    )
     return Lineage(log, tuple(zip(splits, parents, strict=True)))

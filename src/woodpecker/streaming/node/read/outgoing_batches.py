@@ -203,7 +203,9 @@ def outgoing_of(
     if isinstance(first.meta.column.body, Records) and first.content is not None:
         batch = first.content.messages.payloads[0]
         return _unpacking(delivery, batch, delivery.skip, where, stop, marks_nulls=marks_nulls)
-    cost_bytes = sum([one.content.size_bytes for one in delivery.pieces if one.content is not None])
+    cost_bytes = sum(
+        [piece.content.size_bytes for piece in delivery.pieces if piece.content is not None]
+    )
     # A server has joined a large message already, in ``ChannelReader.complete``.
     if _is_small(cost_bytes, where) or delivery.is_joined:
         return _selected(whole_of(delivery), delivery.skip, where, stop)
@@ -262,7 +264,7 @@ def _in_steps(
         columns = [messages_of_entry(source)]
     else:
         yield from zip(decoding(source), repeat(None))
-        columns = [one.content.messages for one in source.pieces if one.content is not None]
+        columns = [piece.content.messages for piece in source.pieces if piece.content is not None]
     if where == ANYTHING:
         whole = whole_of_entry(source) if isinstance(source, Entry) else whole_of(source)
     else:

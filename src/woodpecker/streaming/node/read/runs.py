@@ -263,7 +263,7 @@ class Runs:
                 end = batch.end_seq
                 size += batch.payload_bytes + 64 * len(batch) + memory_of_headers(batch)
                 size += BLOCK_OVERHEAD_BYTES
-                size += sum(PIECE_OVERHEAD_BYTES + one.extra_bytes for one in pieces[before:])
+                size += sum(PIECE_OVERHEAD_BYTES + piece.extra_bytes for piece in pieces[before:])
         except BaseException:
             await reader.aclose()
             raise

@@ -310,7 +310,7 @@ class Slices:
             stream.read_bytes += info.size_bytes
             size_bytes = info.raw_bytes + ROW_BYTES * len(rows.blocks)
             size_bytes += MESSAGE_OVERHEAD_BYTES * sum(
-                2 + len(one.payloads) + len(one.properties) for one in entries
+                2 + len(entry.payloads) + len(entry.properties) for entry in entries
             )
             stream.block, stream.entries = info, entries
             by_bytes, stream.decoded_bytes = size_bytes - stream.decoded_bytes, size_bytes
@@ -335,7 +335,7 @@ class Slices:
             else:
                 needed = of, 0, of.index_bytes
                 ahead = stream.ranges if stream.rows and stream.rows.of == of else []
-                self._hold(stream, [needed, *(one for one in ahead if one != needed)])
+                self._hold(stream, [needed, *(span for span in ahead if span != needed)])
                 data = await self._arrived(stream, needed, waits=waits)
         index = decode_index(data, of, where=self._store.where(of))
         rows = rows_for(stream.wanted, of, index, stream.until)
@@ -372,10 +372,10 @@ class Slices:
         of, end, needed, parts = slices[number], start + length, 1, []
         if not stream.stays_in_range(of, start, end):
             needed = self._plan(stream, slices, number, start, end)
-        for one in stream.ranges[:needed]:
-            data = memoryview(await self._arrived(stream, one, waits=waits))
+        for span in stream.ranges[:needed]:
+            data = memoryview(await self._arrived(stream, span, waits=waits))
             # A page may begin before the slice.
-            begin = one[0].at + one[1] - of.at
+            begin = span[0].at + span[1] - of.at
             parts.append(data[start - begin : end - begin])
             start = begin + len(data)
         return parts[0] if needed == 1 else b"".join(parts)
@@ -393,19 +393,19 @@ class Slices:
         width = max(1, min(widest, stream.read_bytes // CHUNK_BYTES))
         ranges, needed = list[_Range](), 0
         limit = max(stream.end_in(slices), (number, end))
-        for one in self._ranges_from(slices, number, start, width, limit):
+        for span in self._ranges_from(slices, number, start, width, limit):
             if start < end:
-                needed, start = needed + 1, one[1] + one[2]
+                needed, start = needed + 1, span[1] + span[2]
             else:
                 # A slice of at least half a chunk may never be joined. Several such slices then take
                 # the position of one wide request, so that as many bytes are in flight.
-                is_unjoined = CHUNK_BYTES // 2 <= one[0].size_bytes < width * CHUNK_BYTES
-                chunks = one[2] / CHUNK_BYTES if is_unjoined else max(1, one[2] // CHUNK_BYTES)
+                is_unjoined = CHUNK_BYTES // 2 <= span[0].size_bytes < width * CHUNK_BYTES
+                chunks = span[2] / CHUNK_BYTES if is_unjoined else max(1, span[2] // CHUNK_BYTES)
                 spare_chunks -= chunks
                 if spare_chunks < 0 or spare_window <= 0 or len(ranges) - needed == most:
                     break
                 spare_window -= chunks / width if is_unjoined else 1
-            ranges.append(self._page_or_chunk(one))
+            ranges.append(self._page_or_chunk(span))
         self._hold(stream, ranges, needed)
         stream.planned_window = stream.window
         return needed
@@ -418,18 +418,18 @@ class Slices:
             while start < slices[at].size_bytes:
                 if (at, start) >= limit:
                     return
-                yield (one := self._range_with(slices[at], start, width))
-                start = one[1] + one[2]
+                yield (span := self._range_with(slices[at], start, width))
+                start = span[1] + span[2]
             start = 0
 
     def _range_with(self, of: Slice, at: int, width: int) -> _Range:
         """Return a requested range with this byte, or else a new one of up to ``width`` chunks."""
         new = []
         for chunks in WIDTHS:
-            if (one := _aligned_range(of, at, chunks)) in self._loads:
-                return one
-            if chunks <= width and at - one[1] < CHUNK_BYTES:
-                new.append(one)
+            if (span := _aligned_range(of, at, chunks)) in self._loads:
+                return span
+            if chunks <= width and at - span[1] < CHUNK_BYTES:
+                new.append(span)
         return new[0]
 
     def _page_or_chunk(self, chunk: _Range) -> _Range:
@@ -469,22 +469,22 @@ class Slices:
         if ranges == stream.ranges:
             return
         by_bytes, held = 0, list[_Range]()
-        for one in ranges:
-            load = self._loads.get(one)
+        for span in ranges:
+            load = self._loads.get(span)
             if load is None:
                 if len(held) >= needed and not self._has_room(by_bytes):
                     break
-                load = self._loads[one] = _Load(self._request(one))
-                by_bytes += one[2]
+                load = self._loads[span] = _Load(self._request(span))
+                by_bytes += span[2]
             load.users += 1
-            held.append(one)
-        for one in stream.ranges:
-            load = self._loads[one]
+            held.append(span)
+        for span in stream.ranges:
+            load = self._loads[span]
             load.users -= 1
             if not load.users:
                 # The request is not cancelled, because that would close its connection.
-                del self._loads[one]
-                by_bytes -= one[2]
+                del self._loads[span]
+                by_bytes -= span[2]
         stream.ranges = held
         self._account(by_bytes)
 
@@ -509,7 +509,9 @@ class Slices:
         """Find or begin a stream. Return None if there is no room and the caller need not read."""
         now_ms = self._runtime.monotonic_ms()
         own = self._by_vcid.get(vcid, ())
-        stream = next((one for one in own if not one.is_busy and one.leads_to(wanted)), None)
+        stream = next(
+            (other for other in own if not other.is_busy and other.leads_to(wanted)), None
+        )
         if stream is not None:
             del self._streams[stream]
         self._drop_unused_since(now_ms - FORGET_MS)
@@ -518,8 +520,8 @@ class Slices:
                 self._drop_unused_since(now_ms - IDLE_MS)
             if not waits and not self._has_room(0):
                 return None
-            if len(own) >= MOST_STREAMS and (idle := [one for one in own if not one.is_busy]):
-                self._drop(min(idle, key=lambda one: one.used_ms))
+            if len(own) >= MOST_STREAMS and (idle := [other for other in own if not other.is_busy]):
+                self._drop(min(idle, key=lambda other: other.used_ms))
             stream = _Stream(vcid=vcid, wanted=wanted)
             self._by_vcid.setdefault(vcid, []).append(stream)
         self._streams[stream] = None

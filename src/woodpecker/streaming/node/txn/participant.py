@@ -52,13 +52,14 @@ async def verify(
     led = participants.items()
     # A mirror writes no markers, so an answer from before its promotion could outlive the
     # transaction unnoticed [C69].
-    for one, leader in led:
+    for participant, leader in led:
         fold = leader.sequencer.fold
-        if isinstance(one.target, int) and one.target in fold.mirrors:
-            return read_only(fold.vchannels[one.target].name)
+        if isinstance(participant.target, int) and participant.target in fold.mirrors:
+            return read_only(fold.vchannels[participant.target].name)
     asked_us = next(iter(participants.values())).sequencer.monotonic_us
     closed = [
-        rules.closed_number(leader.sequencer.fold, one.target, who.producer) for one, leader in led
+        rules.closed_number(leader.sequencer.fold, participant.target, who.producer)
+        for participant, leader in led
     ]
 
     async def ask(*, proves: bool) -> Verified:
@@ -67,7 +68,7 @@ async def verify(
             transactional_id=who.transactional_id,
             producer=who.producer,
             epoch=who.epoch,
-            participants=[astuple(one) for one in participants],
+            participants=[astuple(participant) for participant in participants],
             prove=proves,
         )
         return Verified((await peers.ask(request.pchannel, request)).number, proves, asked_us)
@@ -118,10 +119,10 @@ def _pending(
     producer: int, offsets: Mapping[int, Committed]
 ) -> Iterator[tuple[PendingOffset, ...]]:
     pending = (
-        PendingOffset(producer, vcid, one.offset, one.leader_epoch, one.metadata)
-        for vcid, one in offsets.items()
+        PendingOffset(producer, vcid, offset.offset, offset.leader_epoch, offset.metadata)
+        for vcid, offset in offsets.items()
     )
-    return in_parts(pending, lambda one: OFFSET_BYTES + len(one.metadata.encode()))
+    return in_parts(pending, lambda offset: OFFSET_BYTES + len(offset.metadata.encode()))
 
 
 async def write_markers(leader: PchannelLeader, peers: Peers, request: WriteTxnMarkers) -> None:
@@ -171,8 +172,8 @@ def mark_behind_decision(leader: PchannelLeader, row: TransactionalId) -> bool:
     if not rules.holds_all(leader.sequencer.fold, leader.name, row.participants):
         return False
     try:
-        for one in row.participants:
-            _mark(leader, one.target, row.opened_by[0], row.number, is_commit=row.is_commit)
+        for participant in row.participants:
+            _mark(leader, participant.target, row.opened_by[0], row.number, is_commit=row.is_commit)
     except Refused:
         return False
     return True
@@ -209,7 +210,8 @@ async def abort_hanging(leader: PchannelLeader, peers: Peers) -> None:
                 if (await peers.ask(home, find)).is_unfinished:
                     return
             marked = [
-                _mark(leader, one, producer, number, is_commit=False) for one in suspects[key]
+                _mark(leader, suspect, producer, number, is_commit=False)
+                for suspect in suspects[key]
             ]
             if any(marked):
                 _log.warning(

@@ -65,7 +65,9 @@ class NodeTransactions:
 
     def coordinators(self) -> Sequence[TxnCoordinator]:
         """Return the coordinators of all logs that this node serves."""
-        return [one for one in self._led.values() if one.leader.refusal is None]
+        return [
+            coordinator for coordinator in self._led.values() if coordinator.leader.refusal is None
+        ]
 
     async def coordinator_of(self, transactional_id: str) -> TxnCoordinator:
         """Return the id's coordinator if it is on this node. Raises: Refused: MOVED, UNAVAILABLE."""
@@ -86,12 +88,12 @@ class NodeTransactions:
             found = await coordinator.is_unfinished(name, request.producer, request.number)
             return TxnFound(is_unfinished=found)
         who = Holder(name, request.producer, request.epoch)
-        participants = [Participant(*one) for one in request.participants]
+        participants = [Participant(*row) for row in request.participants]
         return TxnVerified(number=await coordinator.verify(who, participants, proves=request.prove))
 
     async def close(self) -> None:
         """Stop all background work."""
-        theirs = [task for one in self._led.values() for task in one.tasks]
+        theirs = [task for coordinator in self._led.values() for task in coordinator.tasks]
         await cancel_and_wait(*self._tasks, *theirs)
 
     async def _stop_at_end(self, coordinator: TxnCoordinator) -> None:

@@ -103,7 +103,7 @@ async def _check_record(records: StreamRecords, log: Log) -> None:
     """Raise StaleMetadata if the record lists only checkpoints that were replaced [C453]."""
     key = CHECKPOINTS.key(log.log_id)
     seen = await records.load(key)
-    there = {one.name for one in await log.objects.list(PREFIX)}
+    there = {obj.name for obj in await log.objects.list(PREFIX)}
     named = {ref.object for ref in (seen.record or CheckpointsRecord()).checkpoints}
     are_replaced = named and named.isdisjoint(there) and max(there, default="") > max(named)
     if are_replaced and await records.load(key) == seen:
@@ -229,7 +229,7 @@ async def sweep_checkpoints(log: Log, record: CheckpointsRecord) -> bool:
         return False
     named = {ref.object for ref in record.refs}
     bound = name_of(record.checkpoints[-1].seq, "")
-    found = [one.name for one in await log.objects.list(PREFIX)]
+    found = [obj.name for obj in await log.objects.list(PREFIX)]
     return await delete_unless_held(log, [n for n in found if n < bound and n not in named])
 
 

@@ -40,7 +40,7 @@ class _Unnamed(Struct):
 
 
 def _unnamed(seq: int, objects: list[ArchiveObject]) -> _Unnamed:
-    return _Unnamed(seq, objects, sum(one.size_bytes for one in objects))
+    return _Unnamed(seq, objects, sum(obj.size_bytes for obj in objects))
 
 
 class DeadObjects:
@@ -91,15 +91,15 @@ class DeadObjects:
         del self._candidates[-OBJECTS_A_STEP:]
         self._pending.clear()
         unnamed = []
-        for one in candidates:
+        for obj in candidates:
             # The fold reports a named object again when it drops its last slice.
-            if one.stored_in or one.token in fold.archive_objects or one.token in self._tokens:
+            if obj.stored_in or obj.token in fold.archive_objects or obj.token in self._tokens:
                 continue
-            if one.token in store.pending:
-                self._pending[one.token] = one
+            if obj.token in store.pending:
+                self._pending[obj.token] = obj
             else:
-                self._tokens.add(one.token)
-                unnamed.append(one)
+                self._tokens.add(obj.token)
+                unnamed.append(obj)
         if self._add_unnamed(fold.next_seq, unnamed):
             self._family.expect_change()
 
@@ -125,9 +125,9 @@ class DeadObjects:
         """Count each object as lent or dead, and return whether any is lent."""
         lent: list[ArchiveObject] = []
         dead: list[ArchiveObject] = []
-        for one in objects:
-            is_needed = self._family.is_needed(token=one.token, leader_tick=one.leader_tick)
-            (lent if is_needed else dead).append(one)
+        for obj in objects:
+            is_needed = self._family.is_needed(token=obj.token, leader_tick=obj.leader_tick)
+            (lent if is_needed else dead).append(obj)
         if lent:
             self._lent.append(_unnamed(seq, lent))
         if dead:
@@ -180,7 +180,7 @@ class DeadObjects:
                 return
             self._released.popleft()
             self._leader.archive.figures.unused_bytes -= some.size_bytes
-            self._tokens.difference_update(one.token for one in some.objects)
+            self._tokens.difference_update(obj.token for obj in some.objects)
             self._leader.counts.add(Counter.STREAM_ARCHIVE_FREED, some.size_bytes)
 
     async def _attempt(self, what: str, work: Callable[[], Awaitable[None]]) -> bool:

@@ -13,8 +13,8 @@ PREFIX = "forks/"
 async def load_history(log: Log) -> History:
     """Read all forks of a log. Raises: Corrupt, InvalidRequest, Unavailable."""
     forks = [
-        decode_fork(await log.objects.get(one.name), where=f"log {log.name!r} object {one.name}")
-        for one in await log.objects.list(PREFIX)
+        decode_fork(await log.objects.get(obj.name), where=f"log {log.name!r} object {obj.name}")
+        for obj in await log.objects.list(PREFIX)
     ]
     return History(tuple(forks))
 

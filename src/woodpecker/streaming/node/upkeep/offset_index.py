@@ -250,7 +250,7 @@ async def drop_parts_beyond(log: Log, tail: int) -> None:
 
 
 async def _listed(log: Log) -> list[_Ref]:
-    return [_ref_of(log, one.name) for one in await log.objects.list(PREFIX)]
+    return [_ref_of(log, obj.name) for obj in await log.objects.list(PREFIX)]
 
 
 def _ref_of(log: Log, name: str) -> _Ref:

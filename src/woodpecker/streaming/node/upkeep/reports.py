@@ -41,4 +41,4 @@ async def drop_reports(log: Log) -> None:
 
 
 async def _names(log: Log) -> list[str]:
-    return [one.name for one in await log.objects.list(PREFIX)]
+    return [obj.name for obj in await log.objects.list(PREFIX)]

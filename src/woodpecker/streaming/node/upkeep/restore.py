@@ -121,7 +121,7 @@ class Restoring:
 
         Raises: Unavailable, OutcomeUnknown; InvalidRequest if the format is newer.
         """
-        ends = {one.vcid: 0 for one in channels if one.state is not Life.DELETED}
+        ends = {channel.vcid: 0 for channel in channels if channel.state is not Life.DELETED}
         held: dict[int, reconciling.Retention] = {}
         cuts: dict[int, Cuts] = {}
         deleted: set[int] = set()
@@ -149,7 +149,9 @@ class Restoring:
             held |= reconciling.retention_in(fold)
             cuts |= fold.growths
             placed = (
-                one.vcid for one in channels if holder_of(one.pchannel, one.vcid) == copied.pchannel
+                channel.vcid
+                for channel in channels
+                if holder_of(channel.pchannel, channel.vcid) == copied.pchannel
             )
             deleted |= fold.deleted
             retired.update(filter(fold.vchannels.is_retired, placed))
@@ -160,7 +162,7 @@ class Restoring:
         if ages is not None:
             channels = ages.of_channels(channels, spans)
         records = reconciling.marked_records(channels, held, deleted, cuts)
-        marked = {one.name: one for one in records}
+        marked = {record.name: record for record in records}
         missing = missing_queues(groups, queues, marked)
         prepared = Prepared(channels=marked, ends=ends, queues=missing, broken=broken)
         # Folds can be large, so each log is folded a second time instead of being kept in memory.
@@ -244,7 +246,7 @@ class Restoring:
         Later checkpoints describe entries that the backup does not contain.
         """
         earliest, tail = await log.earliest(), await log.tail()
-        there = [one.name for one in await log.objects.list(checkpoints.PREFIX)]
+        there = [obj.name for obj in await log.objects.list(checkpoints.PREFIX)]
         found = [ref for ref in named if ref.object in there]
         usable = [ref for ref in found if is_within(ref.seq, earliest=earliest, tail=tail)]
         if not usable and earliest > 0:
@@ -262,7 +264,7 @@ class Restoring:
             return replace(found or CheckpointsRecord(), checkpoints=tuple(refs), reserve=())
 
         await self._records.change(CHECKPOINTS.key(log.log_id), decide)
-        there = {one.name for one in await log.objects.list(checkpoints.PREFIX)}
+        there = {obj.name for obj in await log.objects.list(checkpoints.PREFIX)}
         await log.objects.delete(*sorted(there - {ref.object for ref in refs}))
 
     async def _fold(self, log: Log) -> tuple[Fold, OffsetIndex]:
@@ -349,7 +351,7 @@ def _add_queues(fold: Fold, missing: Mapping[tuple[int, str], QueueSettings]) ->
 
 
 async def _contents_of(log: Log) -> Contents:
-    names = {one.name for one in await log.objects.list(archive.PREFIX)}
+    names = {obj.name for obj in await log.objects.list(archive.PREFIX)}
     return Contents(earliest=await log.earliest(), objects=names)
 
 

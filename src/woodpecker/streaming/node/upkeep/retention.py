@@ -96,7 +96,7 @@ class Retention:
             return 0
         channels = fold.vchannels.values()
         if not fold.deleted and all(
-            one.retention_age_s is None and not one.trim_before for one in channels
+            channel.retention_age_s is None and not channel.trim_before for channel in channels
         ):
             # No channel has given up any data, and only the leaders' own records precede the first
             # channel.
@@ -118,7 +118,9 @@ class Retention:
     async def _aged(self, acked: int) -> int:
         """Return the first seq that is within the longest retention age of any channel."""
         channels = self._leader.sequencer.fold.vchannels.values()
-        ages = [one.retention_age_s for one in channels if one.retention_age_s is not None]
+        ages = [
+            channel.retention_age_s for channel in channels if channel.retention_age_s is not None
+        ]
         if not ages:
             return acked
         return await seq_at(
@@ -159,7 +161,9 @@ class Retention:
         One can exist if it was created while its channel was being deleted.
         """
         deleted = self._leader.sequencer.fold.deleted
-        orphans = [one for one in await self._leader.log.cursors() if vcid_of(one.name) in deleted]
+        orphans = [
+            stored for stored in await self._leader.log.cursors() if vcid_of(stored.name) in deleted
+        ]
         for cursor in orphans:
             await cursor.delete()
         return bool(orphans)

@@ -62,7 +62,9 @@ class OwnNeeds:
         """Read the stored report, so that it is written again only if it is outdated or damaged."""
         leader = self._leader
         stored = await load_report(leader.log)
-        if stored is None or any(stored.seq <= one.seq for one in splits_of(layout, leader.name)):
+        if stored is None or any(
+            stored.seq <= split.seq for split in splits_of(layout, leader.name)
+        ):
             self._published = None
         else:
             self._published = stored
@@ -147,7 +149,7 @@ class FamilyNeeds:
         Raises: Refused, Unavailable.
         """
         leader, fold = self._leader, self._leader.sequencer.fold
-        shares = any(one.others_bytes for one in fold.archive_objects.values())
+        shares = any(obj.others_bytes for obj in fold.archive_objects.values())
         layout = await self.read(whole_family=shares)
         leader.write_records(shared_bytes(fold, layout, leader.name, self._reports))
         return layout

@@ -234,7 +234,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
     def _keep_all_alive(self) -> None:
         """Stand in for the client's signs of life, which wait behind a batch that is delayed here."""
         if opened := self._leader.sequencer.fold.open:
-            own = {(one.producer, one.epoch) for one in self._sessions.values()}
+            own = {(session.producer, session.epoch) for session in self._sessions.values()}
             for txn, found in opened.items():
                 if (found.producer, found.epoch) in own:
                     self._leader.timers.touch(txn)

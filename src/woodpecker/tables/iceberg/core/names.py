@@ -55,7 +55,7 @@ def column_name(field: str, taken: Iterable[str], reserved: Iterable[str] = ()) 
         name = f"payload_{name}"
     used = set(map(_folded, taken))
     numbered = (name if number == 1 else f"{name}_{number}" for number in range(1, len(used) + 2))
-    return next(one for one in numbered if _folded(one) not in used)
+    return next(candidate for candidate in numbered if _folded(candidate) not in used)
 
 
 def _folded(name: str) -> str:

@@ -95,7 +95,7 @@ def encode(report: Report) -> str:
         f"sink {report.state} at {report.at_s}+{report.every_s}, misfits "
         f"{tally.misfits}/{tally.rows}, recent {tally.recent_share:.6f}/{tally.recent_rows}"
     )
-    reason = "".join(one if one.isprintable() else " " for one in report.reason[:REASON_CHARS])
+    reason = "".join(char if char.isprintable() else " " for char in report.reason[:REASON_CHARS])
     return f"{text}: {reason}" if reason else text
 
 

@@ -41,6 +41,8 @@ def _may_have_gap(
     if not is_descendant and new.sequence >= old.sequence:
         return True
     # The table was rolled back or forward. Any snapshot made until then may have been current.
-    later = (one.sequence for one in snapshots.values() if one.time_ms > after.time_ms)
+    later = (
+        snapshot.sequence for snapshot in snapshots.values() if snapshot.time_ms > after.time_ms
+    )
     between = range(old.sequence, min(later, default=last_sequence + 1))
-    return sum(one.sequence in between for one in snapshots.values()) < len(between)
+    return sum(snapshot.sequence in between for snapshot in snapshots.values()) < len(between)

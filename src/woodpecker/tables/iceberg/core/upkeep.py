@@ -86,23 +86,28 @@ def expired(
         least = ref.min_count or min_count or 1
         if name == MAIN:
             # Without a snapshot of the sink, a rollback could not be told from a deletion [C326].
-            own = (at for at, one in enumerate(history, 1) if snapshots[one].is_of_sink)
+            own = (
+                at for at, snapshot_id in enumerate(history, 1) if snapshots[snapshot_id].is_of_sink
+            )
             least = max(least, next(own, 1))
         is_capped = name == MAIN and max_age_ms is None and ref.max_age_ms is None
-        for at, one in enumerate(history):
+        for at, snapshot_id in enumerate(history):
             limit_ms = HOUR_MS if is_capped and at >= MOST_SNAPSHOTS else ref.max_age_ms or age_ms
-            if at < least or used_ms[one] >= now_ms - limit_ms:
-                kept.add(one)
+            if at < least or used_ms[snapshot_id] >= now_ms - limit_ms:
+                kept.add(snapshot_id)
     # The others were rolled back, or are staged and may still be published.
     others = snapshots.keys() - in_branches
-    kept.update(one for one in others if used_ms[one] >= now_ms - age_ms)
-    return sorted(snapshots.keys() - kept, key=lambda one: (snapshots[one].time_ms, one))
+    kept.update(snapshot_id for snapshot_id in others if used_ms[snapshot_id] >= now_ms - age_ms)
+    return sorted(
+        snapshots.keys() - kept,
+        key=lambda snapshot_id: (snapshots[snapshot_id].time_ms, snapshot_id),
+    )
 
 
 def _last_used(snapshots: Mapping[int, IcebergSnapshot], log: Sequence[LogEntry]) -> dict[int, int]:
     """Return when each snapshot was last replaced by a commit or a rollback, or else was made."""
-    used_ms = {number: one.time_ms for number, one in snapshots.items()}
-    replaced = [(one.parent, one.time_ms) for one in snapshots.values()]
+    used_ms = {number: snapshot.time_ms for number, snapshot in snapshots.items()}
+    replaced = [(snapshot.parent, snapshot.time_ms) for snapshot in snapshots.values()]
     replaced += [(before.snapshot, after.time_ms) for before, after in pairwise(log)]
     for number, time_ms in replaced:
         if number in used_ms:
@@ -112,13 +117,13 @@ def _last_used(snapshots: Mapping[int, IcebergSnapshot], log: Sequence[LogEntry]
 
 def ancestors(snapshots: Mapping[int, IcebergSnapshot], newest: int | None) -> Iterator[int]:
     """Yield a snapshot and its ancestors, up to the first that has expired."""
-    one = newest
+    snapshot_id = newest
     # The count ends a history that damage has made a circle.
     for _ in snapshots:
-        if one is None or one not in snapshots:
+        if snapshot_id is None or snapshot_id not in snapshots:
             return
-        yield one
-        one = snapshots[one].parent
+        yield snapshot_id
+        snapshot_id = snapshots[snapshot_id].parent
 
 
 def is_expiry_due(expired_count: int, count: int) -> bool:

@@ -128,25 +128,34 @@ def verdict_of(backup: Finished, damaged: Container[str]) -> BackupVerdict:
 
 def newest_usable(backups: Iterable[Finished], damaged: Container[str]) -> Finished | None:
     """Return the last of these backups that is not known to lack anything."""
-    return next((one for one in reversed([*backups]) if verdict_of(one, damaged).rank), None)
+    return next(
+        (backup for backup in reversed([*backups]) if verdict_of(backup, damaged).rank), None
+    )
 
 
 def last_of_other_stores(
     backups: Iterable[Finished], store: tuple[str, str, str]
 ) -> list[Finished]:
     """Return each other store's last complete backup, or else its last one. The oldest comes first."""
-    last = {one.store: one for one in sorted(backups, key=lambda one: not one.is_incomplete)}
+    last = {
+        backup.store: backup
+        for backup in sorted(backups, key=lambda backup: not backup.is_incomplete)
+    }
     last.pop(store, None)
-    return sorted(last.values(), key=lambda one: number_of(one.name))
+    return sorted(last.values(), key=lambda backup: number_of(backup.name))
 
 
 def begin(
     catalog: Catalog, *, token: str, label: str, store_id: str, source: str, now_ms: int
 ) -> Catalog:
     """Add a running backup, whose base is the newest finished one of the same store [C241]."""
-    if any(one.token == token for one in catalog.running):
+    if any(run.token == token for run in catalog.running):
         return catalog
-    bases = [one for one in catalog.finished if (one.store_id, one.source) == (store_id, source)]
+    bases = [
+        backup
+        for backup in catalog.finished
+        if (backup.store_id, backup.source) == (store_id, source)
+    ]
     new = Running(
         name=f"{label}-{catalog.next_number}",
         token=token,
@@ -159,7 +168,7 @@ def begin(
 def renew(catalog: Catalog, name: str, now_ms: int) -> Catalog:
     """Note that a backup is still running. One that was given up stays so."""
     running = (
-        replace(one, renewed_ms=now_ms) if one.name == name else one for one in catalog.running
+        replace(run, renewed_ms=now_ms) if run.name == name else run for run in catalog.running
     )
     return replace(catalog, running=tuple(running))
 
@@ -168,13 +177,13 @@ def finish(catalog: Catalog, backup: Finished) -> Catalog:
     """List a backup as finished, unless it was given up [C241]."""
     if not is_running(catalog, backup.name):
         return catalog
-    finished = sorted((*catalog.finished, backup), key=lambda one: number_of(one.name))
+    finished = sorted((*catalog.finished, backup), key=lambda other: number_of(other.name))
     return replace(give_up(catalog, backup.name), finished=tuple(finished))
 
 
 def give_up(catalog: Catalog, name: str) -> Catalog:
     """End a running backup without a result."""
-    return replace(catalog, running=tuple(one for one in catalog.running if one.name != name))
+    return replace(catalog, running=tuple(run for run in catalog.running if run.name != name))
 
 
 def remove(catalog: Catalog, names: Container[str], now_ms: int) -> Catalog:
@@ -182,11 +191,11 @@ def remove(catalog: Catalog, names: Container[str], now_ms: int) -> Catalog:
 
     One from the far future is that of a wrong clock, and would never grow old.
     """
-    alive = (one for one in catalog.running if abs(now_ms - one.renewed_ms) < LASTS_MS)
+    alive = (run for run in catalog.running if abs(now_ms - run.renewed_ms) < LASTS_MS)
     return replace(
         catalog,
-        running=tuple(one for one in alive if one.name not in names),
-        finished=tuple(one for one in catalog.finished if one.name not in names),
+        running=tuple(run for run in alive if run.name not in names),
+        finished=tuple(backup for backup in catalog.finished if backup.name not in names),
     )
 
 
@@ -198,25 +207,25 @@ def beyond(catalog: Catalog, keep: int, damaged: Container[str]) -> dict[Finishe
     counts = Counter[tuple[object, int]]()
     oldest_kept: dict[tuple[object, int], Finished] = {}
     removed = {}
-    for one in reversed(catalog.finished):
-        rank = verdict_of(one, damaged).rank
-        if counts[one.store, rank] >= keep:
-            removed[one] = oldest_kept[one.store, rank]
+    for backup in reversed(catalog.finished):
+        rank = verdict_of(backup, damaged).rank
+        if counts[backup.store, rank] >= keep:
+            removed[backup] = oldest_kept[backup.store, rank]
             continue
         for covered in range(rank + 1):
-            counts[one.store, covered] += 1
-            oldest_kept[one.store, covered] = one
+            counts[backup.store, covered] += 1
+            oldest_kept[backup.store, covered] = backup
     return dict(reversed(removed.items()))
 
 
 def is_running(catalog: Catalog, name: str) -> bool:
     """Whether the backup has begun, and has neither finished nor been given up."""
-    return any(one.name == name for one in catalog.running)
+    return any(run.name == name for run in catalog.running)
 
 
 def in_use(catalog: Catalog) -> list[Finished]:
     """Return the backups whose objects must stay: the finished ones and the bases [C242]."""
-    bases = [one.base for one in catalog.running if one.base is not None]
+    bases = [run.base for run in catalog.running if run.base is not None]
     return list(dict.fromkeys([*catalog.finished, *bases]))
 
 

@@ -137,7 +137,7 @@ def check_marker(data: Buffer, *, where: str) -> None:
 
 def encode_version(version: Version) -> bytes:
     """Encode a version of the catalog."""
-    is_plain = not any(one.lacks or one.history for one in version.catalog.finished)
+    is_plain = not any(backup.lacks or backup.history for backup in version.catalog.finished)
     number = 1 if is_plain else VERDICT_FORMAT
     return envelope.encode("backupcatalog", version, MAX_BYTES, format_number=number)
 

@@ -35,12 +35,12 @@ def link(name: str, copies: Iterable[Segment]) -> list[Link]:
     Raises: Corrupt: the copies do not form one chain.
     """
     by_id: dict[int, list[Segment]] = {}
-    for copy in sorted(copies, key=lambda one: one.id):
+    for copy in sorted(copies, key=lambda segment: segment.id):
         by_id.setdefault(copy.id, []).append(copy)
     groups, links = list(by_id.values()), list[Link]()
     for group, following in zip_longest(groups, groups[1:]):
         where = f"log {name!r} segment {group[0].id}"
-        if len({(one.epoch, one.prev_digest) for one in group}) > 1:
+        if len({(segment.epoch, segment.prev_digest) for segment in group}) > 1:
             raise Corrupt(f"{where} was written twice, so restore a backup", where=where)
         digest = None if following is None else following[0].prev_digest
         if digest == group[0].prev_digest:
@@ -54,16 +54,20 @@ def link(name: str, copies: Iterable[Segment]) -> list[Link]:
 
 
 def _choose(group: Sequence[Segment], digest: str | None, *, may_be_sealed: bool) -> Segment | None:
-    unsealed = next((one for one in group if one.sealed is None), None)
+    unsealed = next((segment for segment in group if segment.sealed is None), None)
     if digest is None and unsealed is not None and unsealed.end is not None:
         digest = unsealed.end.digest
     # While nodes hold a segment, its sealed object may come from a takeover that lost [L27].
     is_undecided = digest is None and unsealed is not None and unsealed.kind is Kind.QUORUM
     if is_undecided or not may_be_sealed:
         return unsealed
-    sealed = [one for one in group if one.sealed and one.end and digest in (None, one.end.digest)]
+    sealed = [
+        segment
+        for segment in group
+        if segment.sealed and segment.end and digest in (None, segment.end.digest)
+    ]
     # If there is both a rewrite and an index, the blocks may be gone [L35].
-    return max(sealed, key=lambda one: (one.bytes, one.is_rewritten), default=unsealed)
+    return max(sealed, key=lambda segment: (segment.bytes, segment.is_rewritten), default=unsealed)
 
 
 def broken_after(name: str, segment: Segment) -> Corrupt:
@@ -91,7 +95,10 @@ def from_anchor(manifest: Manifest, anchor: Anchor) -> Manifest:
 def before_seq(register: Register, seq: int) -> Register:
     """Return a register that the blocks from ``seq`` on turn into ``register``."""
     producers = tuple(
-        (name, replace(state, results=tuple(one for one in state.results if one.seq < seq)))
+        (
+            name,
+            replace(state, results=tuple(result for result in state.results if result.seq < seq)),
+        )
         for name, state in register.producers
     )
     return Register(producers=producers)
@@ -100,12 +107,12 @@ def before_seq(register: Register, seq: int) -> Register:
 def with_returned(old: Manifest, new: Manifest, added: list[Segment]) -> Manifest:
     """Say in the record of a loss that entries have returned. It stays, as snapshots count losses."""
     # Whoever wrote after the loss had a higher epoch.
-    is_back = all(one.epoch < old.epoch for one in added) and old.open_segment is None
+    is_back = all(segment.epoch < old.epoch for segment in added) and old.open_segment is None
     if not is_back or new.next_seq <= old.next_seq:
         return new
     text = f"a later repair has recovered seqs {old.next_seq} to {new.next_seq - 1}. Until then: "
     losses = (
-        replace(one, reason=text + one.reason) if one.from_seq == old.next_seq else one
-        for one in new.losses
+        replace(loss, reason=text + loss.reason) if loss.from_seq == old.next_seq else loss
+        for loss in new.losses
     )
     return replace(new, losses=tuple(losses))

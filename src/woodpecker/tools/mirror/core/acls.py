@@ -68,17 +68,19 @@ class ChosenAcls:
 def read_acls(given: Iterable[AclCreation], convert: Callable[[AclCreation], Acl]) -> SourceAcls:
     """Sort the source's ACLs. ``convert`` raises InvalidRequest for one that cannot be enforced."""
     valid, invalid, remarks = list[Acl](), list[LeftOut](), list[str]()
-    for one in given:
-        effect = "ALLOW" if one.permission_type == ALLOW else "DENY"
-        kind = RESOURCES.get(one.resource_type, "resource")
-        refusal = f"{effect} for {one.principal} on {kind} {one.resource_name} is not copied"
-        if one.resource_type not in RESOURCES:
+    for creation in given:
+        effect = "ALLOW" if creation.permission_type == ALLOW else "DENY"
+        kind = RESOURCES.get(creation.resource_type, "resource")
+        refusal = (
+            f"{effect} for {creation.principal} on {kind} {creation.resource_name} is not copied"
+        )
+        if creation.resource_type not in RESOURCES:
             remarks.append(f"{refusal}, because it concerns the source cluster itself")
             continue
         try:
-            valid.append(convert(one))
+            valid.append(convert(creation))
         except InvalidRequest as error:
-            if (widest := _widest(one, convert)) is None:
+            if (widest := _widest(creation, convert)) is None:
                 remarks.append(f"{refusal}: {error}")
             else:
                 remedy = (
@@ -119,11 +121,11 @@ def choose_acls(
     """
     choice = _Choice(here, topics, promoted, mirrors)
     choice.chosen.remarks.extend(source.remarks)
-    for one in source.invalid:
-        if one.acl.is_deny or choice.concerns_us(one.acl):
-            choice.leave_out(one)
-    choice.of_groups = [one for one in source.valid if one.group and one.is_deny]
-    missing = sorted(set(source.valid).difference(here), key=lambda one: (not one.is_deny, one))
+    for omission in source.invalid:
+        if omission.acl.is_deny or choice.concerns_us(omission.acl):
+            choice.leave_out(omission)
+    choice.of_groups = [rule for rule in source.valid if rule.group and rule.is_deny]
+    missing = sorted(set(source.valid).difference(here), key=lambda rule: (not rule.is_deny, rule))
     for acl in missing:
         (choice.add_denial if acl.is_deny else choice.add_grant)(acl)
     return choice.chosen
@@ -156,7 +158,7 @@ class _Choice:
         self._mirrors = sorted({*self._topics, *mirrors})
         self._present = _Index(here)
         self._moved_users = {
-            one.user for one in here if not one.is_deny and _covers(one, self._promoted)
+            acl.user for acl in here if not acl.is_deny and _covers(acl, self._promoted)
         }
         # These denials are in force for the mirrored topics only, or not at all.
         self._narrowed: list[Acl] = []
@@ -165,11 +167,11 @@ class _Choice:
     def concerns_us(self, acl: Acl) -> bool:
         return acl.resource is not Resource.TOPIC or _covers(acl, self._topics)
 
-    def leave_out(self, one: LeftOut) -> None:
-        self.chosen.left_out.append(one)
-        self.chosen.remarks.append(one.problem)
-        if one.acl.is_deny:
-            self._absent.append(one.acl)
+    def leave_out(self, omission: LeftOut) -> None:
+        self.chosen.left_out.append(omission)
+        self.chosen.remarks.append(omission.problem)
+        if omission.acl.is_deny:
+            self._absent.append(omission.acl)
 
     def add_denial(self, acl: Acl) -> None:
         if _covers(acl, self._promoted):
@@ -217,7 +219,7 @@ class _Choice:
         extent = "copied only for the mirrored topics" if names else "not copied"
         self.chosen.remarks.append(f"`{acl}` is {extent}, because {reason}")
         parts = (structs.replace(acl, name=name, is_prefix=False) for name in names)
-        return [one for one in parts if not self._present.implies(one)]
+        return [part for part in parts if not self._present.implies(part)]
 
 
 def check_acls(
@@ -237,26 +239,26 @@ def check_acls(
         mirror_user: The user as whom the mirror reads the source, who need not exist here.
     """
     names, present = sorted(topics), set(here)
-    missing = [one for one in (*chosen.denials, *chosen.grants) if one not in present]
+    missing = [acl for acl in (*chosen.denials, *chosen.grants) if acl not in present]
     # A producer's ACL may have been revoked in the source for the move, so ours count too.
     known = [*source.valid, *here]
-    uncopied = [one.acl for one in source.invalid if not one.acl.is_deny]
-    involved = {one.user for one in (*known, *uncopied) if _grants_any(one, names)}
+    uncopied = [omission.acl for omission in source.invalid if not omission.acl.is_deny]
+    involved = {acl.user for acl in (*known, *uncopied) if _grants_any(acl, names)}
 
     def matters(acl: Acl) -> bool:
         if acl.resource is Resource.TOPIC:
             return _covers(acl, names) and (not acl.is_deny or _includes(involved, acl.user))
         return acl.resource is not Resource.CLUSTER and _includes(involved, acl.user)
 
-    allowed = [one for one in known if not one.is_deny and matters(one)]
+    allowed = [acl for acl in known if not acl.is_deny and matters(acl)]
     remedy = "wait for `mirror run --acls` to copy it, or start that"
     found = [
         *(
-            _about(MISSING_ACL, one, f"`{one}` is missing here", remedy)
-            for one in missing
-            if matters(one)
+            _about(MISSING_ACL, acl, f"`{acl}` is missing here", remedy)
+            for acl in missing
+            if matters(acl)
         ),
-        *(_about(MISSING_ACL, *one) for one in chosen.left_out if matters(one.acl)),
+        *(_about(MISSING_ACL, *omission) for omission in chosen.left_out if matters(omission.acl)),
         *_own_denials(filter(matters, here), _Index(source.valid), allowed, names),
         *_unusable_topics(names, [*known, *uncopied]),
     ]
@@ -273,7 +275,7 @@ def _about(kind: str, acl: Acl, problem: str, remedy: str) -> Finding:
 
 def _groups_to_confirm(allowed: Sequence[Acl]) -> Iterator[Finding]:
     """Neither cluster tells who belongs to a group, or whether they have tokens."""
-    for acl in {one.user: one for one in allowed if one.group}.values():
+    for acl in {grant.user: grant for grant in allowed if grant.group}.values():
         problem = f"{acl.subject} has ACLs, which apply here only to tokens that name this group"
         remedy = "check that its members log in with such tokens, and override this finding"
         yield _about(NO_USER, acl, problem, remedy)
@@ -282,7 +284,9 @@ def _groups_to_confirm(allowed: Sequence[Acl]) -> Iterator[Finding]:
 def _missing_users(
     allowed: Sequence[Acl], users: Collection[str], mirror_user: str
 ) -> Iterator[Finding]:
-    for acl in {one.user: one for one in allowed if not _is_for_mirror(one, mirror_user)}.values():
+    for acl in {
+        grant.user: grant for grant in allowed if not _is_for_mirror(grant, mirror_user)
+    }.values():
         if acl.user != WILDCARD and not acl.group and acl.user not in users:
             problem = f"user {acl.user} has ACLs, but does not exist here"
             remedy = f"create them with `woodpecker user password {shlex.quote(acl.user)}`, or with a certificate"
@@ -303,10 +307,10 @@ def _own_denials(
         if not denial.is_deny or source.implies(denial):
             continue
         parts = [
-            structs.replace(denial, name=one, is_prefix=False) for one in _covered(denial, names)
+            structs.replace(denial, name=name, is_prefix=False) for name in _covered(denial, names)
         ]
-        lost = [one for one in parts or [denial] if not source.implies(one)]
-        if any(_limit_of(one, lost) for one in allowed):
+        lost = [part for part in parts or [denial] if not source.implies(part)]
+        if any(_limit_of(acl, lost) for acl in allowed):
             problem = f"`{denial}` applies here, but not in the source"
             yield _about(
                 DENIED_HERE, denial, problem, f"run `woodpecker acl remove {denial.arguments}`"
@@ -314,7 +318,7 @@ def _own_denials(
 
 
 def _unusable_topics(names: Sequence[str], acls: Sequence[Acl]) -> Iterator[Finding]:
-    usable = {name for one in acls if not one.is_deny for name in _covered(one, names)}
+    usable = {name for rule in acls if not rule.is_deny for name in _covered(rule, names)}
     for name in sorted(set(names) - usable):
         yield Finding(
             kind=UNUSABLE,
@@ -323,7 +327,7 @@ def _unusable_topics(names: Sequence[str], acls: Sequence[Acl]) -> Iterator[Find
             "users or rely on allow.everyone.if.no.acl.found",
             remedy="give them ACLs with `woodpecker acl add`",
         )
-    for acl in sorted({one for one in acls if one.is_deny and one.covers(Operation.WRITE)}):
+    for acl in sorted({rule for rule in acls if rule.is_deny and rule.covers(Operation.WRITE)}):
         for name in _covered(acl, names) if acl.user == acl.host == WILDCARD else ():
             yield Finding(
                 kind=FROZEN,
@@ -337,13 +341,13 @@ def _unusable_topics(names: Sequence[str], acls: Sequence[Acl]) -> Iterator[Find
 def _one_for_each_key(findings: Iterable[Finding]) -> list[Finding]:
     """Join the findings that one override would hide together, so that it hides none unseen."""
     by_key = defaultdict[str, list[Finding]](list)
-    for one in sorted(set(findings)):
-        by_key[one.key].append(one)
+    for finding in sorted(set(findings)):
+        by_key[finding.key].append(finding)
     return [
         replace(
             own[0],
-            problem="; ".join(dict.fromkeys(one.problem for one in own)),
-            remedy="; ".join(dict.fromkeys(one.remedy for one in own)),
+            problem="; ".join(dict.fromkeys(finding.problem for finding in own)),
+            remedy="; ".join(dict.fromkeys(finding.remedy for finding in own)),
         )
         for own in by_key.values()
     ]
@@ -397,12 +401,16 @@ def _includes(users: Collection[str], user: str) -> bool:
     """Return whether these may have somebody in common. Anybody may belong to a group."""
     if user == WILDCARD or user.startswith(GROUP_MARK):
         return bool(users)
-    return user in users or WILDCARD in users or any(one.startswith(GROUP_MARK) for one in users)
+    return (
+        user in users
+        or WILDCARD in users
+        or any(principal.startswith(GROUP_MARK) for principal in users)
+    )
 
 
 def _limit_of(grant: Acl, denials: Iterable[Acl]) -> Acl | None:
     """Return a denial that forbids something which the grant allows."""
-    return next((one for one in denials if limits(one, grant)), None)
+    return next((denial for denial in denials if limits(denial, grant)), None)
 
 
 def limits(denial: Acl, grant: Acl) -> bool:
@@ -413,5 +421,5 @@ def limits(denial: Acl, grant: Acl) -> bool:
         and _includes((grant.user,), denial.user)
         and (denial.matches(grant.name) or grant.matches(denial.name))
         and (WILDCARD in hosts or address_of(denial.host) == address_of(grant.host))
-        and any(denial.covers(one) and grant.covers(one) for one in Operation)
+        and any(denial.covers(operation) and grant.covers(operation) for operation in Operation)
     )

@@ -48,7 +48,10 @@ def longer_wait(wait_ms: int) -> int:
 
 def aborts_in(answer: FetchPartitionResponse) -> list[tuple[int, int]]:
     """Return the ``aborts`` of a response for ``pick_committed``."""
-    return [(one.first_offset, one.producer_id) for one in answer.aborted_transactions or ()]
+    return [
+        (transaction.first_offset, transaction.producer_id)
+        for transaction in answer.aborted_transactions or ()
+    ]
 
 
 def pick_committed(data: bytes, offset: int, aborts: Iterable[tuple[int, int]]) -> Picked:

@@ -74,14 +74,15 @@ class TopicFacts:
     def stop_reason(self) -> str:
         """Why copying cannot begin or continue, or ""."""
         return self.refusal or first_problem(
-            copy_problem(one.offsets, allow_gaps=self.allows_gaps) for one in self.partitions
+            copy_problem(partition.offsets, allow_gaps=self.allows_gaps)
+            for partition in self.partitions
         )
 
     @property
     def lag(self) -> int | None:
         """The number of offsets that remain to be copied, or None if that is unknown."""
         is_whole = 0 < len(self.partitions) == self.partitions_there
-        return sum(one.offsets.lag for one in self.partitions) if is_whole else None
+        return sum(partition.offsets.lag for partition in self.partitions) if is_whole else None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -177,4 +178,6 @@ class Facts:
 
 def first_problem(problems: Iterable[str]) -> str:
     """Return the first problem of a topic's partitions with its number, or ""."""
-    return next((f"partition {at}: {one}" for at, one in enumerate(problems) if one), "")
+    return next(
+        (f"partition {at}: {problem}" for at, problem in enumerate(problems) if problem), ""
+    )

@@ -34,7 +34,7 @@ class Suspects:
             self.offsets[digest] = offset
         while len(self.offsets) > MOST_SUSPECTS:
             self._high = (self._low + self._high) // 2
-            self.offsets = {one: at for one, at in self.offsets.items() if one < self._high}
+            self.offsets = {kept: at for kept, at in self.offsets.items() if kept < self._high}
 
     def supersede(self, key: bytes) -> None:
         """Record a later message, which explains why earlier ones with its key are gone."""

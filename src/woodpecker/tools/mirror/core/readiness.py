@@ -59,19 +59,23 @@ class Readiness:
     @property
     def blocking(self) -> list[Judged]:
         """The findings that are not overridden."""
-        return [one for one in self.findings if not one.is_allowed]
+        return [finding for finding in self.findings if not finding.is_allowed]
 
 
 def check(facts: Facts, allowed: Collection[str] = ()) -> Readiness:
     """Find all that would break the rule of this module. ``allowed`` has the keys of overrides."""
     left = {name: _left_to_read(facts, group) for name, group in facts.groups.items()}
-    found = [one for topic in facts.topics.values() for one in _of_topic(facts, topic, left)]
-    found += [one for group in facts.groups.values() for one in _of_group(facts, group)]
-    found += [Judged(**asdict(one), topics=_topics_of(facts, one)) for one in facts.of_acls]
+    found = [
+        finding for topic in facts.topics.values() for finding in _of_topic(facts, topic, left)
+    ]
+    found += [finding for group in facts.groups.values() for finding in _of_group(facts, group)]
+    found += [
+        Judged(**asdict(finding), topics=_topics_of(facts, finding)) for finding in facts.of_acls
+    ]
     return Readiness(
         [
-            replace(one, is_allowed=one.key in allowed and one.kind not in kinds.FINAL)
-            for one in found
+            replace(finding, is_allowed=finding.key in allowed and finding.kind not in kinds.FINAL)
+            for finding in found
         ],
         list(_remarks(facts)),
     )
@@ -97,7 +101,9 @@ def copy_lacks(facts: Facts, topic: TopicFacts) -> str:
         return f"{counts}: add the others to the source too, or {START_AGAIN}"
     if here != there:
         return f"{counts}: let `mirror run` catch up"
-    if problem := first_problem(promotion_problem(one.offsets) for one in topic.partitions):
+    if problem := first_problem(
+        promotion_problem(partition.offsets) for partition in topic.partitions
+    ):
         return problem
     before = facts.earlier.topics.get(topic.name) if facts.earlier else None
     if before and not before.error and _ends(before) != _ends(topic):
@@ -148,7 +154,7 @@ def _of_topic(
         yield finding(kinds.UNAVAILABLE, problem, "try again later, or leave it out with --exclude")
         return
     if facts.stage is Stage.PLAN:
-        is_first = not any(one.offsets.copied for one in topic.partitions)
+        is_first = not any(partition.offsets.copied for partition in topic.partitions)
         kept_ms = topic.settings.tombstones_kept_ms
         if is_first and (slow := slow_first_copy(name, kept_ms, topic.lag or 0)):
             yield finding(slow.kind, f"{name}: {slow.problem}", slow.remedy)
@@ -160,7 +166,7 @@ def _of_topic(
         yield finding(
             kinds.BEHIND, f"{name}: {problem}", remedy + _copier_hint(topic, facts.now_ms)
         )
-    if any(one.kept_from > one.offsets.start for one in topic.partitions):
+    if any(partition.kept_from > partition.offsets.start for partition in topic.partitions):
         problem = "it lacks old messages of the source, which were removed while it was promoted"
         yield finding(kinds.TRIMMED, f"{name}: {problem}", START_AGAIN)
     numbers, limits, raised = _over_limits(topic, facts.now_ms)
@@ -173,22 +179,26 @@ def _of_topic(
             f"raise {raised} in the source, and lower it here once those messages are read",
         )
     if topic.settings.tombstones_kept_ms is not None:
-        waiting = {one: left[one] for one in left if name not in facts.groups[one].moved_in}
+        waiting = {group: left[group] for group in left if name not in facts.groups[group].moved_in}
         young_ms = facts.now_ms - int(topic.settings.values.get(MIN_LAG, 0))
-        old = {(name, at) for at, one in enumerate(topic.partitions) if one.oldest_ms <= young_ms}
+        old = {
+            (name, at)
+            for at, partition in enumerate(topic.partitions)
+            if partition.oldest_ms <= young_ms
+        }
         if readers := _readers(waiting, old):
             yield finding(
                 kinds.COMPACTION,
                 f"{name}: compaction here may remove values and tombstones that the source still "
                 f"has, and {readers}",
                 _compaction_remedy(
-                    [facts.groups[one] for one in waiting if not old.isdisjoint(waiting[one])]
+                    [facts.groups[group] for group in waiting if not old.isdisjoint(waiting[group])]
                 ),
             )
 
 
 def _copier_hint(topic: TopicFacts, now_ms: int) -> str:
-    complete_ms = last_complete_ms(one.health for one in topic.partitions)
+    complete_ms = last_complete_ms(partition.health for partition in topic.partitions)
     if now_ms - complete_ms <= STALE_MS:
         return ""
     age_s = (now_ms - complete_ms) // 1000
@@ -198,8 +208,8 @@ def _copier_hint(topic: TopicFacts, now_ms: int) -> str:
 
 def _compaction_remedy(readers: Sequence[GroupFacts]) -> str:
     """A group that was used here may read this topic from either cluster, and keeps its copies."""
-    staying = [one.name for one in readers if not one.has_moved]
-    moved = [one.name for one in readers if one.has_moved]
+    staying = [group.name for group in readers if not group.has_moved]
+    moved = [group.name for group in readers if group.has_moved]
     parts = (
         [f"let {first_few(staying)} reach the end in the source, or delete such a group there"]
         if staying
@@ -222,10 +232,10 @@ def _over_limits(topic: TopicFacts, now_ms: int) -> tuple[set[int], str, str]:
     numbers, limits, raised = set[int](), [], []
     if policy_words(values.get(POLICY, "")) == {"compact"}:
         return numbers, "", ""
-    sizes = [one.size_bytes for one in partitions]
-    ages = [one.oldest_ms and now_ms - one.oldest_ms for one in partitions]
+    sizes = [partition.size_bytes for partition in partitions]
+    ages = [partition.oldest_ms and now_ms - partition.oldest_ms for partition in partitions]
     # The remedy of a trimmed copy is to copy it again, and the new limit must hold that too.
-    whole = [one.size_bytes + one.removed_bytes for one in partitions]
+    whole = [partition.size_bytes + partition.removed_bytes for partition in partitions]
     for setting, amounts, needed in ((RETENTION_BYTES, sizes, whole), (RETENTION, ages, ages)):
         limit = int(values.get(setting, -1))
         if over := {at for at, amount in enumerate(amounts) if 0 <= limit < amount}:
@@ -252,7 +262,7 @@ def _readers(left: Mapping[str, Mapping[Key, int]], keys: Collection[Key]) -> st
 
 
 def _ends(topic: TopicFacts) -> list[int]:
-    return [one.offsets.end for one in topic.partitions]
+    return [partition.offsets.end for partition in topic.partitions]
 
 
 # --- groups ---
@@ -426,8 +436,8 @@ def _remarks(facts: Facts) -> Iterator[str]:
     if unmeasured := {
         name
         for name in facts.topics
-        for one in facts.topics[name].partitions
-        if not one.is_measured
+        for partition in facts.topics[name].partitions
+        if not partition.is_measured
     }:
         yield (
             f"did not check the limits on size and age of {first_few(unmeasured)}, which may remove "

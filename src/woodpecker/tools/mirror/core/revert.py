@@ -60,7 +60,7 @@ class TopicFacts:
     @property
     def is_written(self) -> bool:
         """Whether it is past the point of no return."""
-        return any(one.end > one.source.copied for one in self.partitions)
+        return any(partition.end > partition.source.copied for partition in self.partitions)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,12 +135,14 @@ def plan_revert(
     kept: Collection[str] = (),
 ) -> Plan:
     """Return what to do, given the keys of allowed findings and the groups of ``--keep-offsets``."""
-    partitions = {(one.name, at): own for one in topics for at, own in enumerate(one.partitions)}
-    found = [finding for one in topics for finding in _topic_findings(one)]
+    partitions = {
+        (topic.name, at): own for topic in topics for at, own in enumerate(topic.partitions)
+    }
+    found = [finding for topic in topics for finding in _topic_findings(topic)]
     removed = {
-        (one.name, at): _removed_here(one, own)
-        for one in topics
-        for at, own in enumerate(one.partitions)
+        (topic.name, at): _removed_here(topic, own)
+        for topic in topics
+        for at, own in enumerate(topic.partitions)
     }
     group_steps, remarks = [], []
     for group in groups:
@@ -152,17 +154,20 @@ def plan_revert(
             remarks.append(f"group {group.name} keeps the source's offsets, {_effect(differing)}")
     remarks += [
         f"--keep-offsets {name} matches no group that has moved in these topics"
-        for name in sorted(set(kept) - {one.name for one in groups})
+        for name in sorted(set(kept) - {listed.name for listed in groups})
     ]
-    found = [replace(one, is_allowed=one.key in allowed and one.kind not in FINAL) for one in found]
+    found = [
+        replace(finding, is_allowed=finding.key in allowed and finding.kind not in FINAL)
+        for finding in found
+    ]
     return Plan(
         topics=[
             TopicStep(
-                topic=one.name,
-                action=STAY if one.is_written else REVERT,
-                ends=[own.source.copied for own in one.partitions],
+                topic=topic.name,
+                action=STAY if topic.is_written else REVERT,
+                ends=[own.source.copied for own in topic.partitions],
             )
-            for one in topics
+            for topic in topics
         ],
         groups=group_steps,
         verdict=Readiness(found, remarks),
@@ -188,16 +193,16 @@ def _topic_findings(topic: TopicFacts) -> Iterator[Judged]:
         yield finding("unverified", text, "allow this if the source has not recreated the topic")
     # With a start of 0, only a truncation counts.
     if lost := [
-        f"below offset {one.source.copied} of partition {at}"
-        for at, one in enumerate(topic.partitions)
-        if copy_problem(replace(one.source, start=0))
+        f"below offset {partition.source.copied} of partition {at}"
+        for at, partition in enumerate(topic.partitions)
+        if copy_problem(replace(partition.source, start=0))
     ]:
         text = f"the source has lost copied messages ({first_few(lost)})"
         yield finding("truncated", text, no_way_back)
     elif other := [
-        f"at offset {one.differs_at} of partition {at}"
-        for at, one in enumerate(topic.partitions)
-        if one.differs_at is not None
+        f"at offset {partition.differs_at} of partition {at}"
+        for at, partition in enumerate(topic.partitions)
+        if partition.differs_at is not None
     ]:
         text = f"the source has other messages than the copy ({first_few(other)})"
         yield finding("truncated", f"{text}, so it was truncated or recreated", no_way_back)
@@ -205,18 +210,20 @@ def _topic_findings(topic: TopicFacts) -> Iterator[Judged]:
         text = f"it has {counted(topic.count, 'partition')} here and {len(topic.partitions)} in the source"
         yield finding("partitions", text, "add the others to the source too")
     if topic.is_written:
-        yield from (finding(*one) for one in _of_written(topic))
+        yield from (finding(*problem) for problem in _of_written(topic))
     elif not topic.is_mirror:
-        yield from (finding(*one) for one in _of_promoted(topic))
+        yield from (finding(*problem) for problem in _of_promoted(topic))
 
 
 def _of_written(topic: TopicFacts) -> Iterator[tuple[str, str, str]]:
     remedy = "see `woodpecker docs mirror-undo`; allowing this returns only the groups"
-    if any(one.is_mirrored for one in topic.partitions):
+    if any(partition.is_mirrored for partition in topic.partitions):
         remedy = f"`mirror promote --force` makes all its partitions writable; then {remedy}"
-    written = _where(topic, lambda one: range(one.source.copied, one.end))
+    written = _where(topic, lambda partition: range(partition.source.copied, partition.end))
     yield "written", f"it was written to after its promotion ({written})", remedy
-    if late := _where(topic, lambda one: range(one.source.copied, one.source.end)):
+    if late := _where(
+        topic, lambda partition: range(partition.source.copied, partition.source.end)
+    ):
         yield (
             "late-writes",
             f"the source was written to as well ({late})",
@@ -228,17 +235,21 @@ def _of_promoted(topic: TopicFacts) -> Iterator[tuple[str, str, str]]:
     afterwards = f"allow this, and afterwards {START_AGAIN}"
     if topic.refusal:
         yield "transaction", topic.refusal, "stop its producer, and wait until it is aborted"
-    if gaps := _where(topic, lambda one: range(one.source.copied, one.source.start)):
+    if gaps := _where(
+        topic, lambda partition: range(partition.source.copied, partition.source.start)
+    ):
         text = f"the source has deleted messages that were never copied ({gaps})"
         yield "gaps", f"{text}, so the mirror would stop", afterwards
-    if old := _where(topic, lambda one: range(one.start, min(one.end, one.source.start))):
+    if old := _where(
+        topic, lambda partition: range(partition.start, min(partition.end, partition.source.start))
+    ):
         text = f"the source has deleted messages that are still here ({old})"
         yield (
             "expired",
             f"{text}, and the mirror would delete them too",
             "allow this if nobody needs them",
         )
-    if cut := _where(topic, lambda one: range(one.source.start, one.start)):
+    if cut := _where(topic, lambda partition: range(partition.source.start, partition.start)):
         text = f"messages that the source still has were removed here ({cut})"
         yield "trimmed", f"{text}, and the mirror cannot get them back", afterwards
     if topic.is_compacted_only_here:
@@ -255,8 +266,8 @@ def _where(topic: TopicFacts, offsets_of: Callable[[PartitionFacts], range]) -> 
     return first_few(
         [
             f"offsets {offsets[0]} to {offsets[-1]} of partition {at}"
-            for at, one in enumerate(topic.partitions)
-            if (offsets := offsets_of(one))
+            for at, partition in enumerate(topic.partitions)
+            if (offsets := offsets_of(partition))
         ]
     )
 
@@ -302,14 +313,18 @@ def _plan_group(
             subject=group.name,
             problem=f"group {group.name}: {problem}",
             remedy=remedy,
-            topics=tuple(sorted({one.topic for one in offsets})),
+            topics=tuple(sorted({offset.topic for offset in offsets})),
         )
         for kind, problem, remedy in found
     ]
 
 
 def _differing(offsets: Sequence[GroupOffset]) -> list[GroupOffset]:
-    return [one for one in offsets if one.source not in (one.wanted, min(one.here, one.wanted))]
+    return [
+        offset
+        for offset in offsets
+        if offset.source not in (offset.wanted, min(offset.here, offset.wanted))
+    ]
 
 
 def _keep_advice(group: GroupFacts) -> str:
@@ -335,7 +350,7 @@ def _group_action(
         return DISCARD, [
             ("group-offsets", text, f"add --return-offsets, or {keep}")
         ] if differing else []
-    if ahead := [one for one in differing if (one.source or 0) > one.wanted]:
+    if ahead := [offset for offset in differing if (offset.source or 0) > offset.wanted]:
         remedy = f"{_keep_advice(group)}, or allow this to move it back"
         return RETURN, [
             ("group-ahead", f"it is further ahead in the source, {_effect(ahead)}", remedy)
@@ -346,16 +361,16 @@ def _group_action(
 def _effect(differing: Sequence[GroupOffset]) -> str:
     """Say what a group would do with the offsets that it has in the source."""
     effects: dict[str, list[str]] = {"repeat": [], "skip": [], "apply auto.offset.reset to": []}
-    for one in differing:
-        if one.source is None:
-            effects["apply auto.offset.reset to"].append(f"{one.topic}:{one.partition}")
-        elif one.source < one.wanted:
-            effects["repeat"].append(_offsets_of(one, range(one.source, one.wanted)))
+    for offset in differing:
+        if offset.source is None:
+            effects["apply auto.offset.reset to"].append(f"{offset.topic}:{offset.partition}")
+        elif offset.source < offset.wanted:
+            effects["repeat"].append(_offsets_of(offset, range(offset.source, offset.wanted)))
         else:
-            effects["skip"].append(_offsets_of(one, range(one.wanted, one.source)))
+            effects["skip"].append(_offsets_of(offset, range(offset.wanted, offset.source)))
     parts = [f"{verb} {first_few(texts)}" for verb, texts in effects.items() if texts]
     return f"where it would {', and '.join(parts)}"
 
 
-def _offsets_of(one: GroupOffset, offsets: range) -> str:
-    return f"offsets {offsets[0]} to {offsets[-1]} of {one.topic}:{one.partition}"
+def _offsets_of(offset: GroupOffset, offsets: range) -> str:
+    return f"offsets {offsets[0]} to {offsets[-1]} of {offset.topic}:{offset.partition}"

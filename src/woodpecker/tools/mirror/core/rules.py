@@ -34,12 +34,16 @@ class Selection:
     excluded: Sequence[str] = ()
 
     def __contains__(self, name: str) -> bool:
-        is_excluded = any(fnmatchcase(name, one) for one in self.excluded)
-        return not is_excluded and any(fnmatchcase(name, one) for one in self.patterns)
+        is_excluded = any(fnmatchcase(name, pattern) for pattern in self.excluded)
+        return not is_excluded and any(fnmatchcase(name, pattern) for pattern in self.patterns)
 
     def unmatched(self, names: Sequence[str]) -> list[str]:
         """Return the patterns that match none of these names."""
-        return [one for one in self.patterns if not any(fnmatchcase(name, one) for name in names)]
+        return [
+            pattern
+            for pattern in self.patterns
+            if not any(fnmatchcase(name, pattern) for name in names)
+        ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

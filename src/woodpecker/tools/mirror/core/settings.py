@@ -56,30 +56,34 @@ def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
     """Keep the topic's own settings, and those inherited ones that are valid and effective here."""
     values, fallbacks, remarks = dict[str, str](), dict[str, str](), list[str]()
     overrides = dict[str, str]()
-    for one in described:
-        known, is_own = SETTINGS.get(one.name), one.config_source == OF_TOPIC
-        if one.value is None:
+    for setting in described:
+        known, is_own = SETTINGS.get(setting.name), setting.config_source == OF_TOPIC
+        if setting.value is None:
             continue
-        value = str(LONG_MAX) if one.name in LIMITS and one.value.strip() == "-1" else one.value
+        value = (
+            str(LONG_MAX)
+            if setting.name in LIMITS and setting.value.strip() == "-1"
+            else setting.value
+        )
         if known is None:
             if is_own:
                 remarks.append(
-                    f"{one.name}={value} is not copied, because this setting is not known"
+                    f"{setting.name}={value} is not copied, because this setting is not known"
                 )
-        elif one.name == POLICY and policy_words(value) <= {"", "none"}:
+        elif setting.name == POLICY and policy_words(value) <= {"", "none"}:
             # Without a policy, the source neither deletes nor compacts, whatever its limits say.
             overrides = {POLICY: "delete", RETENTION: "-1", RETENTION_BYTES: "-1"}
-        elif not (is_own or known.effect is Effect.APPLIED or one.name == TIME_DIFFERENCE):
+        elif not (is_own or known.effect is Effect.APPLIED or setting.name == TIME_DIFFERENCE):
             continue
         elif (not is_own or known.effect is Effect.HARMLESS) and (
             expected := known.expected(value)
         ):
-            what = one.name if is_own else f"the inherited {one.name}"
+            what = setting.name if is_own else f"the inherited {setting.name}"
             remarks.append(f"{what}={value} is not copied, because it should be {expected}")
-        elif one.name == TIME_DIFFERENCE:
+        elif setting.name == TIME_DIFFERENCE:
             fallbacks = dict.fromkeys((AFTER_MS, BEFORE_MS), value)
         else:
-            values[one.name] = value
+            values[setting.name] = value
     values = fallbacks | values | overrides
     remarks += [f"{name}={values[name]}: {why}" for name, why in caveats(values, values).items()]
     return CopiedSettings(values, tuple(remarks))
