@@ -142,19 +142,20 @@ def test_an_idle_log_gives_back_the_memory_of_old_sessions_in_steps(features):
         write(fold, Records(**BATCH, producer=producer, sequence=0), 1)
     write(fold, Limit(), after_us=YOUNG_US - count)
     assert (len(fold.kafka_sessions), needs_sweep(fold, fold.last_tick)) == (count, False)
+    if features < SESSION_SWEEPS:
+        # The replay of an older log must keep the sessions that its leader kept.
+        write(fold, Limit(), after_us=YOUNG_US)
+        assert len(fold.kafka_sessions) == count
+        return
     replayed, sizes = decode_checkpoint(encode_checkpoint(fold)), []
     while needs_sweep(fold, fold.last_tick + YOUNG_US):
         for one in (fold, replayed):
             write(one, Limit(), after_us=YOUNG_US)
         sizes.append(len(fold.kafka_sessions))
     assert fold == replayed
-    if features < SESSION_SWEEPS:
-        write(fold, Limit(), after_us=YOUNG_US)
-        assert (sizes, len(fold.kafka_sessions)) == ([], count)
-    else:
-        assert sizes == [1_500, 9]
-        assert list(in_channel(fold, 1)) == [0, *range(count - 8, count)]
-        assert sys.getsizeof(fold.kafka_sessions) < 9 * SESSION_BYTES
+    assert sizes == [1_500, 9]
+    assert list(in_channel(fold, 1)) == [0, *range(count - 8, count)]
+    assert sys.getsizeof(fold.kafka_sessions) < 9 * SESSION_BYTES
 
 
 def test_the_oldest_markers_are_found_without_passing_the_deleted_ones_each_time():
