@@ -11,6 +11,7 @@ from contextlib import closing
 from datetime import UTC, datetime
 
 import pytest
+from tests.processes import clean_env
 from tests.unit.cli.kit import Cli
 from tests.unit.streaming.client.kit import serving
 from typer.testing import CliRunner
@@ -40,7 +41,7 @@ main()
 def woodpecker(*args: str, start=("-m", "woodpecker"), **env: str):
     return subprocess.run(
         [sys.executable, *start, *args],
-        stdin=subprocess.DEVNULL, capture_output=True, check=False, timeout=60, env={"PATH": "/usr/bin", **env},
+        stdin=subprocess.DEVNULL, capture_output=True, check=False, timeout=60, env=clean_env(**env),
     )  # fmt: skip
 
 
