@@ -18,8 +18,8 @@ from tests.seeds import ROOT
 ARCHIVE = """unit/streaming/codec/test_slices.py unit/streaming/node/test_archive_*.py
 unit/streaming/node/test_compaction_passes.py unit/streaming/core/test_joining.py"""
 RULES = "unit/streaming/core/test_restoring.py"
-REPAIR = f"{RULES} unit/*/test_repair*.py simulation/test_rewind.py simulation/test_old_service.py"
-BACKUPS = f"{RULES} unit/backup/test_place*.py property/test_*_histories.py"
+REPAIR = f"{RULES} unit/**/test_repair*.py simulation/test_rewind.py simulation/test_old_service.py"
+BACKUPS = f"{RULES} unit/tools/backup/test_place*.py property/test_*_histories.py"
 TRANSACTIONS = "unit/streaming/core/test_txn_limits.py unit/kafka/test_transaction*.py"
 POOLED = "unit/kafka/test_pooled_frames.py unit/log/storage/test_local_large.py"
 
@@ -30,7 +30,7 @@ BUGS = {
     ),
     "join_tombstones": (
         ARCHIVE, "streaming/codec/slices.py",
-        "max(one.tombstones_us for one in old)", "old[0].tombstones_us",
+        "max(slice_.tombstones_us for slice_ in old)", "old[0].tombstones_us",
     ),
     "purge_one_more": (
         ARCHIVE, "streaming/node/archive/purging.py", "delta >= start", "delta > start",
@@ -67,10 +67,10 @@ BUGS = {
         REPAIR, "tools/repair/rebuilding.py", "next_seq < known:", "next_seq < known - 1:",
     ),
     "repair_forgets_a_split_that_only_its_child_knows": (
-        REPAIR, "streaming/core/backup/repairing.py", " or logs[one.cession.child].is_used", "",
+        REPAIR, "streaming/core/backup/repairing.py", " or logs[split.cession.child].is_used", "",
     ),
     "restore_keeps_acks_of_lost_messages": (
-        BACKUPS, "streaming/core/backup/restoring.py", " if one[1] < end", "",
+        BACKUPS, "streaming/core/backup/restoring.py", " if span[1] < end", "",
     ),
     "backup_overlooks_an_ancestors_object": (
         BACKUPS, "streaming/core/backup/restoring.py", " or name not in copies[store].objects", "",

@@ -27,20 +27,20 @@ def matching(root, folder, patterns):
 
 AREAS = {
     "backups": Area(
-        """app/backup/*.py tools/backup/core/catalog.py streaming/core/backup/cut.py
+        """tools/backup/*.py tools/backup/core/catalog.py streaming/core/backup/cut.py
         streaming/core/backup/e*.py streaming/core/backup/restoring.py
         streaming/node/upkeep/restore.py streaming/node/restored_groups.py""",
-        """unit/backup/test_*.py unit/cli/test_backups.py unit/streaming/core/test_restoring.py
+        """unit/tools/backup/test_*.py unit/cli/test_backups.py unit/streaming/core/test_restoring.py
         unit/streaming/test_position_origins.py unit/streaming/replicas/test_restores.py
         property/test_*_histories.py models/test_backup_protocol.py
         integration/channels/test_backup.py integration/stores/test_backup_places.py""",
         ("stream-restores", "stream-splits"),
     ),
     "repair": Area(
-        """app/repair/*.py log/integrity/repair.py streaming/core/backup/adoption.py
+        """tools/repair/*.py log/integrity/repair.py streaming/core/backup/adoption.py
         streaming/core/backup/history.py streaming/core/backup/notes.py
         streaming/core/backup/repairing.py streaming/core/backup/stamps.py""",
-        """unit/repair/test_*.py unit/*/test_repair*.py unit/log/test_cut_off_writer.py
+        """unit/tools/repair/test_*.py unit/**/test_repair*.py unit/log/test_cut_off_writer.py
         unit/streaming/core/test_restoring.py unit/log/test_verify.py
         unit/log/test_old_metadata.py unit/log/test_forgotten_segment.py
         unit/log/test_option_notes.py simulation/test_rewind.py simulation/test_old_service.py

@@ -6,6 +6,7 @@ from tests.mutation.areas import AREAS, Area, matching
 from tests.mutation.mutants import draw, dropped_statements, mutants_of
 from tests.mutation.results import Results
 from tests.mutation.running import Copy, judge, plan_for
+from tests.planted import BUGS
 
 FILE = "src/woodpecker/rules.py"
 EDITORS = [dropped_statements]
@@ -134,3 +135,10 @@ def test_a_test_that_fails_without_the_mutant_catches_nothing(root, tmp_path):
         command(root, "--count", "1")
     recorded = {"tests/test_rules.py::test_broken": [0, [f"{FILE}:keep"]]}
     assert judge(Copy(root, tmp_path / "copy", 60), mutants()[0], recorded)[0] == "undecided"
+
+
+@pytest.mark.parametrize("bug", BUGS)
+def test_a_planted_bug_finds_its_code_and_its_tests(bug):
+    patterns, file, right, _ = BUGS[bug]
+    assert matching(ROOT, "tests", patterns)
+    assert (ROOT / "src/woodpecker" / file).read_text().count(right) == 1

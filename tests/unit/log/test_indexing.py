@@ -20,10 +20,7 @@ from woodpecker.log.rules import indexing, retention
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.upkeep.background import BackgroundWorker
 from woodpecker.log.upkeep.sealing import seal_log, seal_segments
-from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.member import PchannelLogs
-from woodpecker.streaming.metadata.store import StreamRecords
 
 MIB = 1 << 20
 
@@ -215,17 +212,13 @@ async def test_nodes_serve_the_index_and_the_blocks_to_clients_without_credentia
         assert data == env.world.bucket.objects[key].data
 
 
-@pytest.mark.parametrize(("level", "sealing"), [(4, "rewrite"), (5, "auto")])
-def test_the_services_logs_stay_readable_for_the_members_of_its_level(level, sealing):
+def test_the_services_logs_keep_their_large_blocks():
     async def create_one(bucket):
         async with bucket.connect(background=False) as client:
-            catalog = client.environment.catalog
-            records = StreamRecords(catalog.store, bucket.runtime)
-            await records.change(FEATURES, lambda _: Features(level=level))
             await PchannelLogs(client, None, 1_000).make(NAME)
-            return (await catalog.read(NAME)).options.sealing
+            return (await client.environment.catalog.read(NAME)).options.sealing
 
-    assert run_model(create_one) == sealing
+    assert run_model(create_one) == "auto"
 
 
 @pytest.mark.deep

@@ -189,6 +189,7 @@ def _named() -> dict[str, type[Any]]:
         for kind in vars(module).values()
         if isinstance(kind, type) and (dataclasses.is_dataclass(kind) or issubclass(kind, Struct))
     }
+    found["Use"] = found.pop("QuotaUsage")  # its name in manager.proto
     asked = [kind for kind in found.values() if issubclass(kind, Request)]
     return found | {f"{kind.__name__}Request": kind for kind in asked}
 

@@ -183,8 +183,8 @@ MUTANTS = {
     ],
     the_fewest_and_longest_stalled_are_cut: [
         (rules, "to_reclaim", "<= 0", "< 0"),
-        (rules, "to_reclaim", "-stalls[one].still_ms", "0"),
-        (rules, "to_reclaim", "stalls[one].disconnects", "0"),
+        (rules, "to_reclaim", "-stalls[key].still_ms", "0"),
+        (rules, "to_reclaim", "stalls[key].disconnects", "0"),
     ],
     a_waiter_counts_between_its_requests: [
         (Line, "end_round", "[self._missed_bytes]", "[0]"),

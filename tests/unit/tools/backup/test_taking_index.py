@@ -77,7 +77,7 @@ def test_an_index_of_a_newer_version_is_not_called_damaged():
 
 
 def test_versions_that_know_no_verdicts_refuse_an_incomplete_backup():
-    assert [json.loads(encode_index(one))["format"] for one in (EMPTY, FULL)] == [1, 4]
+    assert [json.loads(encode_index(one))["format"] for one in (EMPTY, FULL)] == [FORMAT] * 2
 
 
 def test_an_index_is_on_disk_before_it_gets_its_name(tmp_path, monkeypatch):
