@@ -256,7 +256,8 @@ class Cluster:
 
 
 @contextmanager
-def _leading_at_old_levels() -> Iterator[None]:
+def leading_at_old_levels() -> Iterator[None]:
+    """Let leaders stand in for an older release, which leaves its cursors as they are."""
     finish_migration = Subscriptions.finish_migration
 
     async def once_upgraded(subscriptions: Subscriptions) -> None:
@@ -296,7 +297,7 @@ async def a_cluster(
     if level is not None:
         await cluster.admin.change(FEATURES, lambda _: Features(level=level))
     try:
-        with nullcontext() if level is None else _leading_at_old_levels():
+        with nullcontext() if level is None else leading_at_old_levels():
             yield cluster
     finally:
         await cluster.stop()

@@ -88,7 +88,7 @@ async def test_a_large_slice_is_backed_up_and_restored(kind, tmp_path):
         # Without these notes of a compaction, the next one could drop a tombstone too early [C63].
         noted = structs.replace(only, tombstones_us=5, has_unreadable=True)
         policies = {vcid: leader.sequencer.fold.policies.of(vcid)}
-        assert leader.archive.replace([Replacement(vcid, (only.place,), (noted,))], [], policies)
+        assert leader.archive.replace([Replacement(vcid, (only.location,), (noted,))], [], policies)
         await asyncio.sleep(1)
         if kind == "place":
             await here.back_up()

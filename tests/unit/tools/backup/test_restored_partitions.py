@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from tests.unit.kafka.service_kit import service_on
 from tests.unit.kafka.share_kit import Sharer
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer, name_at
 from tests.unit.streaming import test_shared_space as splits
+from tests.unit.streaming.node.kit import leading_at_old_levels
 from tests.unit.streaming.replicas.test_key_order import KEYS, by_key, put
 from tests.unit.streaming.test_growth_order import texts_of
 from tests.unit.tools.backup.kit import back_up, older_index, read, send, take
@@ -20,11 +22,13 @@ from tests.unit.tools.backup.test_parts import ARCHIVED_S, bring_back, everythin
 
 import woodpecker as wp
 from woodpecker.log.export import export
+from woodpecker.streaming.codec.cursors import encode_cursor
 from woodpecker.streaming.codec.records import FEATURES, TOPIC_DEFAULTS, VCHANNELS
 from woodpecker.streaming.core.backup import extracting
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.mirror.source import FORMER_TOPIC_ID
 from woodpecker.streaming.core.records import Features, Life, TopicDefaults
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.txn import participant
 from woodpecker.testing.virtual import on_virtual_time
@@ -37,11 +41,26 @@ pytestmark = [pytest.mark.deep, pytest.mark.usefixtures("no_threads")]
 
 @asynccontextmanager
 async def serving_at(level):
+    """Yield a service that stands in for an older release, to store messages in its formats."""
     async with site(background=True) as here:
         records = StreamRecords(here.store.environment.catalog.store, here.runtime)
         await records.change(FEATURES, lambda _: Features(level=level))
-        async with service_on(here.store) as service:
-            yield here, service
+        with (
+            leading_at_old_levels(),
+            patch("woodpecker.streaming.member.raise_older_store", AsyncMock()),
+            patch("woodpecker.streaming.member.require_served_level", AsyncMock()),
+            patch("woodpecker.streaming.coordinator.service.level_problem", return_value=""),
+        ):
+            async with service_on(here.store) as service:
+                yield here, service
+
+
+async def store_cursor(here, channel, name, count):
+    """Store a subscription that has finished so many messages, as it was below feature level 5."""
+    state = CursorRecord(done=(await take(channel.consume(), count))[-1].position.after())
+    log = await here.store.open_log(f"stream.{channel.pchannel}")
+    cursor = await log.cursor(f"{channel.vcid}.{name}")
+    await cursor.commit(state.low, data=encode_cursor(state))
 
 
 async def record_of(service, name):
@@ -190,10 +209,13 @@ async def test_a_topic_of_a_lower_feature_level_keeps_its_messages_and_subscript
             await send(channel, [number])
             await send(other, [-1])
         for one, name, count in ((other, "theirs", 1), (channel, "a", 1), (channel, "b", 2)):
-            async with one.subscribe(name) as subscription:
-                await subscription.ack_through((await take(subscription, count))[-1])
+            await store_cursor(old, one, name, count)
         await service.records.change(FEATURES, lambda _: Features(level=levels[1]))
-        await asyncio.sleep(30 * (levels[0] != levels[1]))
+        await asyncio.sleep(1)
+        leader = service.node.leader_of(channel.pchannel)
+        assert (
+            await leader.has_level(levels[1]) and not leader.sequencer.fold.subscriptions.is_valid
+        )
         await send(channel, [3])
         before = [(one.position, one.payload) async for one in channel.consume(end="tail")]
         last_offset = (await take(channel.consume(), 4))[-1].offset
@@ -221,8 +243,7 @@ async def test_a_subscription_that_is_ahead_of_an_old_backup_skips_no_new_messag
         if not consumed:
             consumed.append(True)
             await send(channel, range(1, 20))
-            async with channel.subscribe("mine") as subscription:
-                await subscription.ack_through((await take(subscription, 20))[-1])
+            await store_cursor(old, channel, "mine", 20)
 
     async def read_them_last(self, output, _):
         return await write(self, output, await export.ordinary_cursors(self._env, self._log_id))
