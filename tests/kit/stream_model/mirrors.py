@@ -153,8 +153,8 @@ class GroupModel(Model[GroupState]):
         log = state.log
         if not log or not isinstance(log[-1], kinds.MirroredCommit):
             return None
-        if not all(isinstance(one, kinds.MirroredCommit) for one in log):
-            return "C193: a copier commits for a group that has moved"
+        if any(type(record) is kinds.Commit for record in log):
+            return "C270: a copier overwrites an offset that the group has committed here"
         if _offset_in(_folded(log)) < _offset_in(_folded(log[:-1])):
             return "C193: a late copier moves the group back"
         return None
@@ -205,12 +205,6 @@ def _unconditionally(fold: Fold, group: str, offsets: Any, _: Any, tick: int) ->
     return mirroring.offsets_to_copy(fold, group, offsets, {VCID: _offset_in(fold)}, tick)
 
 
-def _even_if_moved(fold: Fold, group: str, *more: Any) -> Any:
-    fold = fold.copy()
-    fold.mirrored_groups.update({name: row.tick for name, row in fold.groups.items()})
-    return mirroring.offsets_to_copy(fold, group, *more)
-
-
 _OF_PARTITIONS = {
     "a second copier appends the same range": _comparing(int.__gt__),
     "a range is appended after a lost one": _comparing(int.__lt__),
@@ -224,7 +218,6 @@ _OF_PARTITIONS = {
 }
 _OF_GROUPS = {
     "a copier overwrites a newer copy": Rules(offsets_to_copy=_unconditionally),
-    "a group is copied after it has moved": Rules(offsets_to_copy=_even_if_moved),
 }
 
 MIRRORS = cases.Part(
