@@ -291,7 +291,7 @@ def test_a_backup_without_a_cut_starts_again_after_a_split(target, step, tmp_pat
                 assert len([*(tmp_path / "logs").iterdir()]) == 2
                 await backup.restore(new, tmp_path, ignore)
             else:
-                place = Site(store.environment.runtime, store, None).location()
+                place = Site(store.environment.runtime, store, None).place()
                 made = await backup.back_up_to(store, place, reports.__setitem__)
                 assert (made.logs, made.bytes) == (2, sum(one.bytes for one in reports.values()))
                 await backup.prune(place)
