@@ -23,11 +23,12 @@ from woodpecker.streaming.core.archive import overlap, pacing, timing
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.virtual import on_virtual_time
+from woodpecker.testing.virtual import on_virtual_time, run
 
 pytestmark = pytest.mark.deep
 
 SCALE = 256
+DISTANCE = Distance(put_ms=60)
 
 
 class Flood:
@@ -57,8 +58,8 @@ class Flood:
 
 
 @asynccontextmanager
-async def a_flood(monkeypatch, *, scale=SCALE, tail_objects=16):
-    bucket, flood, write = ModelBucket(Distance(put_ms=60)), Flood(scale), ArchiveStore.write
+async def a_flood(monkeypatch, *, scale=SCALE, tail_objects=16, distance=DISTANCE):
+    bucket, flood, write = ModelBucket(distance), Flood(scale), ArchiveStore.write
 
     async def write_slowly(store, new, pace):
         line = flood.leader.context.budget.memory.archiving
@@ -80,23 +81,28 @@ async def a_flood(monkeypatch, *, scale=SCALE, tail_objects=16):
         yield flood
 
 
+@on_virtual_time
+async def test_a_sudden_flood_is_copied_from_memory(monkeypatch):
+    async with a_flood(monkeypatch) as flood:
+        await flood.send(mb_s=550, seconds=5)
+        assert flood.figures.reread_bytes == 0
+
+
 @pytest.mark.parametrize(
     ("module", "name", "value"),
     [
-        (None, "", 0),
         (pacing, "MOST_UPLOADS", pacing.USUAL_UPLOADS),
         (pacing, "first_uploads", lambda **_: 1),
         (timing, "LOOKS_PER_OBJECT", 0.01),
     ],
-    ids=["by default", "with eight uploads", "with a slow start", "looking by the clock"],
+    ids=["with eight uploads", "with a slow start", "looking by the clock"],
 )
 @on_virtual_time
-async def test_a_sudden_flood_is_copied_from_memory(monkeypatch, module, name, value):
-    if module is not None:
-        monkeypatch.setattr(module, name, value)
+async def test_slower_rounds_read_a_sudden_flood_from_the_log(monkeypatch, module, name, value):
+    monkeypatch.setattr(module, name, value)
     async with a_flood(monkeypatch) as flood:
         await flood.send(mb_s=550, seconds=5)
-        assert (flood.figures.reread_bytes == 0) == (module is None)
+        assert flood.figures.reread_bytes > 0
 
 
 @on_virtual_time
@@ -108,11 +114,7 @@ async def test_a_round_waits_for_followers_only_while_memory_has_its_messages(mo
         assert flood.figures.reread_bytes == 0
 
 
-@pytest.mark.parametrize("is_paced", [True, False], ids=["paced", "by the debt alone"])
-@on_virtual_time
-async def test_copying_hurries_before_a_small_tail_buffer_loses_its_messages(monkeypatch, is_paced):
-    if not is_paced:
-        monkeypatch.setattr(pacing, "time_left_ms", lambda *_: math.inf)
+async def reread_with_a_small_tail_buffer(monkeypatch, seed):
     add, rest, worked_s = SliceWriter.add, ArchivePace.rest, [0.0]
 
     # Small messages cost this much CPU time, for which sleeping stands on virtual time.
@@ -127,9 +129,22 @@ async def test_copying_hurries_before_a_small_tail_buffer_loses_its_messages(mon
 
     monkeypatch.setattr(SliceWriter, "add", add_slowly)
     monkeypatch.setattr(ArchivePace, "rest", work_and_rest)
-    async with a_flood(monkeypatch, tail_objects=3) as flood:
+    async with a_flood(monkeypatch, tail_objects=3, distance=replace(DISTANCE, seed=seed)) as flood:
         await flood.send(mb_s=50, seconds=20, batch_bytes=4_000)
-        assert (flood.figures.reread_bytes == 0) == is_paced
+        return flood.figures.reread_bytes
+
+
+def test_copying_hurries_before_a_small_tail_buffer_loses_its_messages():
+    # One slow upload is enough to lose some, so this compares the sums of several runs.
+    def reread_bytes(time_left_ms, seed):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(pacing, "time_left_ms", time_left_ms)
+            return run(reread_with_a_small_tail_buffer(patch, seed))
+
+    paced = [reread_bytes(pacing.time_left_ms, seed) for seed in range(8)]
+    by_debt_alone = [reread_bytes(lambda *_: math.inf, seed) for seed in range(8)]
+    assert 0 in paced
+    assert sum(paced) < sum(by_debt_alone) / 2
 
 
 @pytest.mark.parametrize(("tail_objects", "has_blocks"), [(16, True), (6, False)])
