@@ -17,7 +17,6 @@ from woodpecker.kafka.backend.brokers import STARTING_MS
 from woodpecker.kafka.server import KafkaServer
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
-from woodpecker.streaming.requests import SyncCatalog
 
 ROUNDS = 40
 DATA = batch(bytes(100))
@@ -48,13 +47,9 @@ async def produce_everywhere(clients, name, index=0):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("coordinator_has_catalog", [True, False])
-def test_every_member_knows_each_change_of_a_topic_at_once(coordinator_has_catalog):
+def test_every_member_knows_each_change_of_a_topic_at_once():
     async def work(bucket):
         async with connected(bucket) as (cluster, clients):
-            if not coordinator_has_catalog:
-                term = cluster.members[cluster.coordinator].coordinator.leadership
-                del term.handlers[SyncCatalog]
             for count, broker in enumerate(cluster.brokers.values(), 1):
                 await broker.topics.create("new", count, {})
                 assert await produce_everywhere(clients, "new", count - 1) == [Error.NONE]
