@@ -19,11 +19,10 @@ from woodpecker.base.text import counted
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.store_errors import StoreRefused
-from woodpecker.streaming.coordinator.aligning import align_ticks
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
-from woodpecker.streaming.coordinator.growing import check_queues, cut_all
+from woodpecker.streaming.coordinator.growing import align_ticks, check_queues, cut_all
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.coordinator.mirrors import (
     align_added,

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from functools import partial
 
 from woodpecker.base.runtime.waves import in_pool
+from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.write.ticks import ALIGN_TICKS
 from woodpecker.streaming.requests import AppendControl, ListQueues
+
+ASKED_AT_ONCE = 256
+PATIENCE_MS = 500.0
 
 
 async def check_queues(owners: Owners, topic: VchannelRecord) -> None:
@@ -23,6 +29,28 @@ async def check_queues(owners: Owners, topic: VchannelRecord) -> None:
                 "let the queue finish its jobs, and then add them with --force or force=True"
             )
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+
+
+async def align_ticks(owners: Owners, logs: Iterable[str]) -> None:
+    """Make the logs' ticks agree, before added partitions move keys between them [C882].
+
+    Their clocks move forward to the highest. A leader that cannot do it is left out.
+    """
+
+    async def ask(tick: int, log: str) -> int:
+        def make(term: int) -> AppendControl:
+            return AppendControl(pchannel=log, term=term, kind=ALIGN_TICKS, vcid=0, tick=tick)
+
+        try:
+            return (await owners.call(log, make, patience_ms=PATIENCE_MS)).position.tick
+        except (Refused, WoodpeckerError):
+            # Adding partitions must not fail because of this.
+            return 0
+
+    if len(names := sorted(set(logs))) > 1:
+        ticks = await in_pool(partial(ask, 0), names, ASKED_AT_ONCE)
+        answered = [name for name, tick in zip(names, ticks, strict=True) if tick]
+        await in_pool(partial(ask, max(ticks)), answered, ASKED_AT_ONCE)
 
 
 async def cut_all(owners: Owners, partitions: Sequence[VchannelRecord]) -> None:

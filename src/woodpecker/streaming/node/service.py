@@ -48,7 +48,6 @@ from woodpecker.streaming.node.mirror.partitions import PartitionRequests
 from woodpecker.streaming.node.new_subscriptions import NewSubscriptions
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.partition_ends import list_ends
-from woodpecker.streaming.node.pausing import pause_log
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
 from woodpecker.streaming.node.queues.opening import open_shared
 from woodpecker.streaming.node.queues.requests import QueueRequests
@@ -60,7 +59,6 @@ from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.relay import Relay
 from woodpecker.streaming.node.restored_groups import restore_group, restore_share_group
 from woodpecker.streaming.node.sequencer import moved
-from woodpecker.streaming.node.share_groups import configure_share_group
 from woodpecker.streaming.node.statuses import Statuses
 from woodpecker.streaming.node.subscriptions.requests import (
     commit_cursor,
@@ -73,6 +71,8 @@ from woodpecker.streaming.node.txn.service import NodeTransactions
 from woodpecker.streaming.node.unary_requests import (
     append_control,
     committed,
+    configure_share_group,
+    pause_log,
     read_point,
     roll,
 )

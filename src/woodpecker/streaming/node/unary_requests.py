@@ -1,4 +1,4 @@
-"""A leader's unary requests: read points, transaction states, offsets and control records.
+"""A leader's unary requests: read points, pauses, settings, states, offsets and control records.
 
 A read point is the acknowledged end of the log. It is returned only after a proof of ownership that
 began after the request arrived [C30], because a replaced leader does not know what its successor
@@ -18,6 +18,7 @@ from woodpecker.streaming.codec.policy import decode_policy
 from woodpecker.streaming.core.access.quotas import CHECK_QUOTA
 from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
+from woodpecker.streaming.core.backup.cut import LONG_PAUSE_MS
 from woodpecker.streaming.core.batch_meta import (
     BatchMeta,
     Broadcast,
@@ -27,6 +28,7 @@ from woodpecker.streaming.core.batch_meta import (
     Trim,
 )
 from woodpecker.streaming.core.features import GROWTH_CUTS
+from woodpecker.streaming.core.groups.share import SetShareSettings, ShareGroup, room_problem
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import TxnOutcome
 from woodpecker.streaming.core.values import Position
@@ -48,10 +50,13 @@ from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.holders import check_holds
 from woodpecker.streaming.node.journal_proofs import prove_read_point
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.queues.starting import invalid
 from woodpecker.streaming.node.read.log_batch import size_of
 from woodpecker.streaming.node.read.moving_starts import trim
 from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.node.sequencer import refusal_of
+from woodpecker.streaming.requests.backup import ConfirmedEnd, PauseLog
+from woodpecker.streaming.requests.groups import ConfigureShareGroup, ShareGroupSettings
 
 _BROADCASTS = Writer("broadcasts")  # together they get the share of one client
 
@@ -91,6 +96,43 @@ async def roll(leader: PchannelLeader, _request: requests.Roll) -> requests.Done
     """Start a new segment of the log, so that changed log options take effect."""
     leader.writer.roll()
     return requests.Done()
+
+
+async def pause_log(leader: PchannelLeader, request: PauseLog) -> ConfirmedEnd:
+    """Pause or resume the confirmations for the cut of a backup, and return where they stand.
+
+    ``core/backup/cut.py`` has the rules. Raises: Refused.
+    """
+    end = ConfirmedEnd(seq=leader.sequencer.acked)
+    if request.pause_ms > 0:
+        leader.sequencer.pause(min(request.pause_ms, LONG_PAUSE_MS))
+        return end
+    leader.sequencer.resume()
+    leader.check_serving()
+    await leader.prove()
+    return end
+
+
+async def configure_share_group(
+    leader: PchannelLeader, request: ConfigureShareGroup
+) -> ShareGroupSettings:
+    """Apply changes that a Kafka server has validated, and return the durable settings.
+
+    Raises: Refused (MOVED, LATER, UNAVAILABLE, INVALID).
+    """
+    if changes := dict.fromkeys(request.without) | dict(request.settings):
+        leader.check_serving()
+        groups = leader.sequencer.fold.share_groups
+        if request.settings and (text := room_problem(groups, request.group, has_topics=False)):
+            raise invalid(text)
+        leader.write_record(SetShareSettings(group=request.group, changes=changes))
+    group = leader.sequencer.fold.share_groups.get(request.group, ShareGroup())
+    await leader.settled()
+    await leader.prove()
+    return ShareGroupSettings(
+        settings=tuple(group.settings.items()),
+        vcids=[topic.vcid for topic in group.topics.values()],
+    )
 
 
 async def describe_transaction(

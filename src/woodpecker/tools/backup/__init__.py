@@ -6,7 +6,7 @@ A backup:
    logs and records at one moment (``streaming/core/backup/cut.py``). If anything changes while it
    looks, it asks the coordinator through a record in the store.
 2. ``streaming/coordinator/cutting.py`` asks all leaders twice where their confirmations stand, and
-   they pause in between (``streaming/node/pausing.py``). If both rounds agree, that is the cut.
+   they pause in between (``streaming/node/unary_requests.py``). If both rounds agree, that is the cut.
    From then on, ``streaming/metadata/store.py`` keeps the earlier value of each record that the
    coordinator changes.
 3. Where no cut can be made, ``ends.py`` chooses ends at which every Kafka transaction is whole,

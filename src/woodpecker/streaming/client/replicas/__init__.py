@@ -4,7 +4,7 @@
    loads it. The leaders decide that, because only they know what was trimmed or cut off.
 2. ``ordered_reader.py`` reads every partition from there, and chooses what to apply next by the
    rules of ``streaming/core/read/replica_order.py``. Once the channel has grown, it merges
-   the partitions by their ticks, which ``streaming/coordinator/aligning.py`` has made agree.
+   the partitions by their ticks, which ``streaming/coordinator/growing.py`` has made agree.
 3. Between two lists, ``replica.py`` saves the state. ``snapshots.py`` lists it by the rules of
    ``log/rules/channel_snapshots.py``, and only then moves the subscription and trims.
 """
