@@ -120,7 +120,7 @@ class AclCopier:
         """Create these ACLs, and return the reason for each one that failed."""
         if not acls:
             return {}
-        request = CreateAclsRequest(creations=[creation_of(one) for one in acls])
+        request = CreateAclsRequest(creations=[creation_of(acl) for acl in acls])
         failed = {}
         for acl, result in zip(acls, (await self._target.ask_any(request)).results, strict=True):
             if not result.error_code:

@@ -73,7 +73,7 @@ class Archive(Struct, frozen=True, array_like=True):
             slice_ = self.slices[number]
             if slice_.token == token and slice_.at == at:
                 found = tuple(
-                    each.location for each in self.slices[number : number + len(locations)]
+                    listed.location for listed in self.slices[number : number + len(locations)]
                 )
                 return number if found == locations else None
         return None
