@@ -6,8 +6,10 @@
    records alone cannot tell, because that of a killed member still says that it is up.
 2. It marks the silent ones as stopped, by compare-and-swap. One that was only paused thereby loses
    its record, and ends at its next heartbeat.
-3. One write raises the level, above which no older member opens a log or becomes coordinator.
-4. It marks those that have started since step 2 in the same way.
+3. It lets the service's logs keep large blocks, and writes their notes. That comes before the
+   level, because a start that finds the level raised repeats nothing.
+4. One write raises the level, above which no older member opens a log or becomes coordinator.
+5. It marks those that have started since step 2 in the same way.
 
 Every step may be repeated, also by several members at once. A wrong judgement in step 1 costs only
 availability, because each takeover fences the previous leader.
@@ -64,6 +66,7 @@ async def raise_older_store(client: Client, stamps: Stamps, settings: StreamSett
     records = StreamRecords(client.environment.catalog.store, runtime)
     if not await retire_older_members(records, runtime, settings):
         return
+    is_current = await _convert_logs(client, stamps)
     await write_level(records, OLDEST_SERVED)
     _log.warning(
         "%s is now at feature level %d, so releases before 0.6.0 can no longer serve it",
@@ -72,14 +75,22 @@ async def raise_older_store(client: Client, stamps: Stamps, settings: StreamSett
     )
     while latecomers := await _find_older(records):
         await _mark_stopped(records, runtime, latecomers)
-    # Old metadata stops the service anyway, and its repair takes the level from the logs.
-    try:
-        await stamps.require_current()
+    if is_current:
         await stamps.stamp_if_possible()
+
+
+async def _convert_logs(client: Client, stamps: Stamps) -> bool:
+    """Do step 3 if the stores allow it. Return whether the metadata is known to be current."""
+    is_current = False
+    try:
+        # Old metadata stops the service anyway, and its repair takes the level from the logs.
+        await stamps.require_current()
+        is_current = True
         for name in await allow_large_blocks(client):
             await note_log(client.environment, name)
     except WoodpeckerError as error:
         _log.warning("run `woodpecker cluster upgrade` later to finish the upgrade: %s", error)
+    return is_current
 
 
 async def allow_large_blocks(client: Client) -> list[str]:

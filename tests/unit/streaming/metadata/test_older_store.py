@@ -284,10 +284,13 @@ async def test_the_next_start_finishes_a_raise_that_crashed_after_any_write(monk
 
         async with an_old_store(level=7) as store:
             await store.leave_killed_cluster()
+            log = await store.client.open_log("stream.p0")
+            await log.alter(sealing="rewrite")
             with monkeypatch.context() as crashing:
                 crashing.setattr(MemoryMetadata, "put", put_and_crash)
                 (crash,) = await asyncio.gather(store.raise_it(), return_exceptions=True)
             await store.check_whole()
+            assert (await log.describe()).options.sealing == "auto", f"after write {allowed}"
             assert await raise_level(store.records) == Features(level=LEVEL)
         if crash is None:
             break
