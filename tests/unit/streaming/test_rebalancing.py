@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AsyncExitStack
-from dataclasses import asdict, replace
+from dataclasses import asdict
 
 import pytest
 from tests.combinations.stateful.kafka_client import KafkaClient
@@ -26,7 +26,6 @@ from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.node import splitting
-from woodpecker.streaming.node.statuses import Statuses
 from woodpecker.streaming.requests import (
     ChangeChannel,
     CreateChannel,
@@ -196,19 +195,6 @@ def test_partitions_that_are_only_read_are_separated(reader):
         rates = [one.after_bytes_s for one in plan.processes]
         assert min(rates) > max(20_000, max(rates) / 2)
 
-    run_cluster(scenario)
-
-
-def test_a_member_that_reports_no_traffic_by_slot_is_split_only_on_request(monkeypatch):
-    async def scenario(cluster):
-        await send(await grown(cluster), 8, pause_s=0.5, padding=3_000_000)
-        assert await notices(cluster) == []
-        plan = await cluster.rebalance()
-        assert "upgrade all members" in plan_lines(plan)[-1]
-        assert await cluster.spread() == [2, 2, 2]
-
-    frame = Statuses._frame
-    monkeypatch.setattr(Statuses, "_frame", lambda *a, **k: replace(frame(*a, **k), traffic=()))
     run_cluster(scenario)
 
 

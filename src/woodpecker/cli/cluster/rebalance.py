@@ -23,10 +23,6 @@ AT_THE_BOUND = (
     "Splits stop at two shared logs for each process. "
     "With --more-logs, further splits would make the load more even."
 )
-GUESSED = (
-    "The partitions of {} count as equally busy, because an older member leads them. "
-    "If they are not, upgrade all members before you rebalance."
-)
 
 
 def add_to(cluster: typer.Typer) -> None:
@@ -110,8 +106,6 @@ def plan_lines(plan: RebalancePlan) -> list[str]:
         lines += ["", _cost_line(plan.added_per_month), *ABOUT_SPLITS]
     if plan.needs_more_logs:
         lines += ["", AT_THE_BOUND]
-    if plan.guessed:
-        lines += ["", GUESSED.format(", ".join(plan.guessed))]
     return lines
 
 

@@ -12,7 +12,6 @@ from woodpecker.streaming.core.cluster.balance import PchannelLoad
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.rebalancing import total_bytes_s, total_request_us
 from woodpecker.streaming.core.cluster.traffic import (
-    UNKNOWN,
     SlotRate,
     averaged,
     counted_part,
@@ -64,7 +63,7 @@ class Balancer:
         for name, record in records.items():
             status = self._status(record)
             if record.owner is not None and status is not None and is_admitting(status):
-                latest = rates_in(self._membership.traffic(record.owner.node, name), status.bytes_s)
+                latest = rates_in(self._membership.traffic(record.owner.node, name))
                 self._rates[name] = averaged(self._rates.get(name, latest), latest, part)
         request_us = sum(total_request_us(self._rates.get(name, {})) for name in records)
         self._counted_part = counted_part(request_us)
@@ -92,8 +91,7 @@ class Balancer:
     def note_splits(self, cessions: Iterable[Cession]) -> None:
         """Expect the partitions of new logs to be as busy as they were before."""
         for cession in cessions:
-            if (rates := self._rates.pop(cession.parent, None)) is None or UNKNOWN in rates:
-                # Both logs are measured afresh, because it is not known which part has left.
+            if (rates := self._rates.pop(cession.parent, None)) is None:
                 continue
             gone = {slot: rate for slot, rate in rates.items() if cession.covers(rate.vcid)}
             self._rates[cession.child] = gone

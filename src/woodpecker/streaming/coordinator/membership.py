@@ -203,7 +203,7 @@ class Membership:
         return self._statuses.get(node, {})
 
     def traffic(self, node: str, pchannel: str) -> LogTraffic | None:
-        """Return a log's traffic in the last second, unless it is idle or the node is too old."""
+        """Return a log's traffic in the last second, unless it is idle."""
         return self._traffic.get(node, {}).get(pchannel)
 
     def is_writing(self) -> bool:

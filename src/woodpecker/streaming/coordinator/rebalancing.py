@@ -118,8 +118,7 @@ class Rebalancer:
         # Brokers describe the cluster often, and a plan visits every partition.
         if (now_ms := self._runtime.monotonic_ms()) >= self._planned_ms + PLAN_AGAIN_MS:
             self._latest, self._planned_ms = self._plan(), now_ms
-        # A split is permanent, so none is recommended on a guess.
-        if rebalancing.evens_traffic(self._latest.processes) and not self._latest.guessed:
+        if rebalancing.evens_traffic(self._latest.processes):
             return Advice(text=text)
         return Advice(
             hot_partitions=self._latest.hot_partitions if text else (),
@@ -248,13 +247,11 @@ class Rebalancer:
         # Moving only empty logs changes no load, so that is left to the automatic plans.
         if not any(step.partitions or logs[step.pchannel].coordination_us for step in steps):
             steps = []
-        split = {step.pchannel for step in steps if step.slots}
         return RebalancePlan(
             steps=steps,
             processes=rebalancing.shares(logs, nodes, steps),
             added_per_month=rebalancing.added_per_month(self._membership.bill(), steps),
             hot_partitions=self._hot_partitions(logs, nodes),
-            guessed=[name for name in sorted(split) if logs[name].is_guessed],
             needs_more_logs=_splits_in(free) > _splits_in(steps)
             and spreading.stays_uneven(steps, logs, nodes),
         )

@@ -75,8 +75,7 @@ class RebalancePlan:
     Attributes:
         added_per_month: what the new logs can add to the bill in dollars, or None if requests are free.
         hot_partitions: those that keep the load uneven, whatever is moved.
-        guessed: the logs that it splits as if all partitions were equally busy, because their
-            leaders are too old to report more.
+        guessed: always empty. It stays for the programs that read a plan as JSON.
         needs_more_logs: whether the bound of two shared logs for each process prevents a split.
     """
 

@@ -17,7 +17,7 @@ from woodpecker.streaming.core.cluster.rebalancing import (
     plan,
     shares,
 )
-from woodpecker.streaming.core.cluster.traffic import UNKNOWN, SlotRate, averaged, rates_in, report
+from woodpecker.streaming.core.cluster.traffic import SlotRate, averaged, rates_in, report
 from woodpecker.streaming.core.splits.slots import SLOTS, slot_of
 
 
@@ -35,7 +35,7 @@ def loaded(logs, bytes_by_vcid):
     found = {}
     for name, log in logs.items():
         traffic = report(name, {vcid: n for vcid, n in bytes_by_vcid.items() if vcid in log.vcids})
-        found[name] = replace(log, rates=rates_in(traffic, 0))
+        found[name] = replace(log, rates=rates_in(traffic))
     return found
 
 
@@ -86,14 +86,11 @@ def test_whole_logs_move_if_that_is_enough():
     assert [(step.target, step.slots) for step in steps] == [("b", ()), ("c", ())]
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_busy_log_is_split_although_the_partitions_are_even(is_older):
+def test_a_busy_log_is_split_although_the_partitions_are_even():
     logs = loaded(logs_of(("a", 12), ("b", 12), ("c", 12)), dict.fromkeys(range(1, 13), 750_000))
-    if is_older:
-        logs["p0"] = replace(logs["p0"], rates=rates_in(None, 9e6))
     steps = plan(logs, list("abc"))
     assert [(step.pchannel, step.partitions) for step in steps] == [("p0", 4), ("p0", 4)]
-    assert (logs["p0"].is_guessed, hot_slots(logs, "abc")) == (is_older, [])
+    assert hot_slots(logs, "abc") == []
 
 
 @pytest.mark.parametrize("nodes", ["ab", "abc", "abcdefghijklmnop"])
@@ -126,13 +123,12 @@ def test_moving_an_idle_log_away_from_a_hot_one_evens_no_traffic():
 
 
 def test_a_slot_is_named_after_its_busiest_partition_also_while_that_pauses():
-    busy = rates_in(report("p0", {1: 10, 1 + SLOTS: 990, 2: 4}), 1_004)
+    busy = rates_in(report("p0", {1: 10, 1 + SLOTS: 990, 2: 4}))
     assert busy == {1: SlotRate(1 + SLOTS, 1_000), 2: SlotRate(2, 4)}
-    paused = rates_in(report("p0", {1: 10}), 10)
+    paused = rates_in(report("p0", {1: 10}))
     assert averaged(busy, paused, 0.9) == {1: SlotRate(1 + SLOTS, 109)}
     assert averaged(busy, paused, 1.0) == {1: SlotRate(1, 10)}
-    assert rates_in(report("p0", {}), 500) == rates_in(None, 0) == {}
-    assert rates_in(None, 500).keys() == {UNKNOWN}
+    assert rates_in(report("p0", {})) == rates_in(None) == {}
 
 
 @pytest.mark.parametrize(

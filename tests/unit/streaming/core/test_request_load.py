@@ -21,7 +21,6 @@ from woodpecker.streaming.core.cluster.traffic import (
     BATCH_US,
     COORDINATION,
     FREE_US,
-    LogTraffic,
     SlotRate,
     averaged,
     counted_part,
@@ -44,12 +43,10 @@ def coordinating(logs, **times_us):
 
 
 def test_a_report_has_the_batches_of_each_slot_and_the_coordination_of_its_log():
-    rates = rates_in(report("p0", {1: 30, 1 + SLOTS: 10}, {1: 2, 1 + SLOTS: 1}, 700), 40)
+    rates = rates_in(report("p0", {1: 30, 1 + SLOTS: 10}, {1: 2, 1 + SLOTS: 1}, 700))
     assert rates == {1: SlotRate(1, 40, 3 * BATCH_US), COORDINATION: SlotRate(COORDINATION, 0, 700)}
     assert averaged(rates, {}, 0.5)[COORDINATION] == SlotRate(COORDINATION, 0, 350)
     assert averaged(rates, {}, 1.0) == {}
-    older = LogTraffic(pchannel="p0", vcids=[1], bytes_s=[40])
-    assert rates_in(older, 40) == {1: SlotRate(1, 40)}
 
 
 def test_a_few_requests_are_free_and_more_count_gradually():
@@ -87,7 +84,7 @@ def test_a_home_that_is_too_busy_causes_no_split_of_quiet_partitions():
 
 def test_small_batches_outweigh_a_few_large_ones_with_more_bytes():
     traffic = report("p0", {1: 200_000, 2: 200_000, 3: 2_000_000}, {1: 2_000, 2: 2_000, 3: 2})
-    logs = logs_of(("a", 3), rates=rates_in(traffic, 0))
+    logs = logs_of(("a", 3), rates=rates_in(traffic))
     first, second = (set(log.vcids) for log in applied(logs, plan(logs, "ab")).values())
     assert len(first & {1, 2}) == len(second & {1, 2}) == 1
 

@@ -15,7 +15,6 @@ from tests.unit.streaming.core.test_rebalancing import applied, loaded, logs_of
 from woodpecker.streaming.core.cluster import spreading
 from woodpecker.streaming.core.cluster.placement import deal, logs_in_use
 from woodpecker.streaming.core.cluster.rebalancing import plan, shares
-from woodpecker.streaming.core.cluster.traffic import rates_in
 from woodpecker.streaming.settings import DEFAULTS
 
 BUSY = dict.fromkeys(range(1, 13), 10_000)
@@ -59,9 +58,8 @@ def test_moves_wait_ten_seconds_and_splits_a_minute():
     [
         loaded(logs_of(("a", 12)), dict.fromkeys(BUSY, 5_000)),
         loaded(logs_of(("a", 8), ("b", 4)), BUSY),
-        logs_of(("a", 12), rates=rates_in(None, 9e6)),
     ],
-    ids=["quiet", "nearly even", "guessed"],
+    ids=["quiet", "nearly even"],
 )
 def test_nothing_is_split_without_need(logs):
     assert Coordinator(logs).run("ab", 600) == []

@@ -18,7 +18,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.balance import NO_ZONES, SMALL
 from woodpecker.streaming.core.cluster.bill import Bill
 from woodpecker.streaming.core.cluster.placement import LOGS_PER_PROCESS
-from woodpecker.streaming.core.cluster.traffic import COORDINATION, IDLE, UNKNOWN, SlotRate, load_of
+from woodpecker.streaming.core.cluster.traffic import COORDINATION, IDLE, SlotRate, load_of
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.requests.splits import ProcessShare, RebalanceStep
@@ -43,16 +43,12 @@ class LogLoad:
     mode: str = ""  # the mode that it is pinned to, if any
 
     def slots(self) -> dict[int, tuple[int, float, float]]:
-        """Return the partitions, the bytes and the requests' time of each slot, by its lowest vcid.
-
-        Traffic that an older leader did not report by slot is divided among all partitions.
-        """
-        share = self.rates.get(UNKNOWN, IDLE).bytes_s / max(1, len(self.vcids))
+        """Return the partitions, bytes and requests' time of each slot, by its lowest vcid."""
         counts = Counter(map(slot_of, sorted(self.vcids)))
         if self.coordination_us:
             counts[COORDINATION] = 0
         rows = ((slot, n, self.rates.get(slot, IDLE)) for slot, n in counts.items())
-        return {slot: (n, rate.bytes_s + n * share, rate.request_us) for slot, n, rate in rows}
+        return {slot: (n, rate.bytes_s, rate.request_us) for slot, n, rate in rows}
 
     @property
     def coordination_us(self) -> float:
@@ -68,12 +64,6 @@ class LogLoad:
     def load(self) -> float:
         """The load of all its slots."""
         return sum(load_of(bytes_s, time_us) for _, bytes_s, time_us in self.slots().values())
-
-    @property
-    def is_guessed(self) -> bool:
-        """Whether most of its traffic was not reported by slot."""
-        unknown = self.rates.get(UNKNOWN)
-        return unknown is not None and 2 * unknown.bytes_s > total_bytes_s(self.rates)
 
 
 def total_bytes_s(rates: Mapping[int, SlotRate]) -> float:
@@ -442,7 +432,7 @@ def hot_slots(logs: Mapping[str, LogLoad], nodes: Sequence[str]) -> list[tuple[s
         (name, rate)
         for name, log in sorted(logs.items())
         for slot, rate in log.rates.items()
-        if slot not in (UNKNOWN, COORDINATION) and rate.load > least
+        if slot != COORDINATION and rate.load > least
     ]
     return sorted(found, key=lambda pair: -pair[1].load)[:MOST_HOT]
 

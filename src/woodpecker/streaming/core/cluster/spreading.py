@@ -143,9 +143,7 @@ def steps_for(
     if occasion.has_changed:
         return steps, "the members had changed"
     if occasion.strained and _outliers(_shares_after(steps, logs, nodes), SPLIT_ABOVE):
-        further = plan(logs, nodes, zones, most_splits)
-        if not any(step.slots and logs[step.pchannel].is_guessed for step in further):
-            steps = further
+        steps = plan(logs, nodes, zones, most_splits)
     touched = {node for step in steps for node in (step.source, step.target)}
     helped = [node for node in (*occasion.strained, *occasion.uneven) if node in touched]
     if not helped:

@@ -7,15 +7,12 @@ time is estimated from counts, so it depends neither on the machine nor on how b
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from itertools import repeat
 from types import MappingProxyType
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.splits.slots import slot_of
 
-# Stands for the vcid and the slot of traffic whose leader is too old to tell the slots apart.
-UNKNOWN = -1
-# Stands for those of the log's groups and transactional ids, which no split can take away.
+# Stands for the vcid and the slot of the log's groups and transactional ids, which no split can take away.
 COORDINATION = -2
 
 # These follow the rates that fill a process, from docs/reference/sizing.md.
@@ -36,7 +33,7 @@ class LogTraffic:
     Attributes:
         vcids: the busiest partition of each slot.
         bytes_s: what all partitions of that slot have received and served.
-        request_us: the estimated CPU time of their batches. Older versions leave it empty.
+        request_us: the estimated CPU time of their batches.
         coordination_us: the same for the log's groups and transactional ids.
     """
 
@@ -105,11 +102,11 @@ def report(
     )
 
 
-def rates_in(traffic: LogTraffic | None, written_bytes_s: float) -> dict[int, SlotRate]:
-    """Return a report's rates by slot. Without a report, only the log's total is known."""
+def rates_in(traffic: LogTraffic | None) -> dict[int, SlotRate]:
+    """Return a report's rates by slot. An idle log has no report."""
     if traffic is None:
-        return {UNKNOWN: SlotRate(UNKNOWN, written_bytes_s)} if written_bytes_s else {}
-    rows = zip(traffic.vcids, traffic.bytes_s, traffic.request_us or repeat(0), strict=False)
+        return {}
+    rows = zip(traffic.vcids, traffic.bytes_s, traffic.request_us, strict=False)
     found = {slot_of(vcid): SlotRate(vcid, bytes_s, time_us) for vcid, bytes_s, time_us in rows}
     if traffic.coordination_us:
         found[COORDINATION] = SlotRate(COORDINATION, 0, traffic.coordination_us)
@@ -132,4 +129,4 @@ def averaged(
     return found
 
 
-IDLE = SlotRate(UNKNOWN, 0.0)
+IDLE = SlotRate(vcid=-1, bytes_s=0.0)
