@@ -82,7 +82,7 @@ class Cluster:
 
         if self._transport is None:
             far = TcpTransport(self._runtime, self._access, load_secrets=self._stored_secrets)
-            self._transport = ProvenTransport(far, self._runtime)
+            self._transport = ProvenTransport(far)
         self._transport.metadata = self.metadata
         return self._transport
 

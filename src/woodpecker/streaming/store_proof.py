@@ -18,12 +18,11 @@ from woodpecker.base.runtime.shared import TaskStopped, result_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.log.metadata.base import MetadataStore
-from woodpecker.log.metadata.proofs import is_same_store, is_written
+from woodpecker.log.metadata.proofs import is_same_store
 from woodpecker.log.rules.proofs import Proof
 from woodpecker.streaming import frames, work_frames
-from woodpecker.streaming.codec.records import COORDINATOR, NODES
+from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer, Endpoint, Stream
 from woodpecker.streaming.requests import Prove, Release, Request
 
@@ -32,7 +31,6 @@ PROOF_TIMEOUT_MS, LONGEST_PROOF_MS = 5_000, 30_000
 REQUESTS_PER_PROOF = 4
 REMEMBERED_TIMEOUTS = 100
 COMMAND_TIMEOUT_MS = 2_000  # a person waits
-BEAT_TIMEOUT_MS = 8_000.0  # members that give no proofs beat every three seconds
 
 Out = TypeVar("Out")
 In = TypeVar("In")
@@ -177,8 +175,8 @@ class ProvenDialer:
         except Refused as error:
             if error.refusal.kind is ErrorCode.UNKNOWN:
                 self._timed_out.append(endpoint.address)
-            if error.refusal.kind is ErrorCode.INVALID:  # it is too old to know the question
-                return await self._beats(endpoint.address)
+            if error.refusal.kind is ErrorCode.INVALID:  # another kind of server is there
+                return False
             raise
         proof = Proof(process=proven.process, token=proven.token)
         return await is_same_store(self._store, proof)
@@ -195,16 +193,6 @@ class ProvenDialer:
         await self._store.get(COORDINATOR.path)
         store_ms = REQUESTS_PER_PROOF * (self._runtime.monotonic_ms() - began_ms)
         return min(PROOF_TIMEOUT_MS + int(store_ms), LONGEST_PROOF_MS)
-
-    async def _beats(self, address: str) -> bool:
-        """Whether a record with that address is being written: in a copy all stand still."""
-        records = StreamRecords(self._store, self._runtime)
-        leader = (await records.load(COORDINATOR)).record
-        keys = [COORDINATOR.path] if leader is not None and leader.address == address else []
-        nodes = (await records.all(NODES)).values()
-        keys += [NODES.key(n.record.node).path for n in nodes if n.record.address == address]
-        looks = (is_written(self._store, key, self._runtime, BEAT_TIMEOUT_MS) for key in keys)
-        return any(await asyncio.gather(*looks))
 
 
 class _Endpoint:

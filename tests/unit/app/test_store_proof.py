@@ -4,23 +4,19 @@ from __future__ import annotations
 
 import asyncio
 
-import msgspec
 import pytest
 from tests.kit.conformance.transport import Node
 from tests.kit.sim.network import MemoryNetwork
 
 from woodpecker.app.store.proof import ProvenTransport
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.log.formats import keys, records
 from woodpecker.log.formats.messages import Done, Prove, Proven
 from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.log.metadata.proofs import ProofDesk, is_same_store
-from woodpecker.log.rules.membership import NodeRecord
 from woodpecker.log.rules.proofs import KEPT_TOKENS, Proof, Tokens
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 ADDRESS = "n1:7100"
-RECORD = NodeRecord(node="n1", boot=1, token="0" * 32, incarnation="1" * 32, address=ADDRESS)
 
 
 async def copy_of(store: MemoryMetadata, runtime: VirtualRuntime) -> MemoryMetadata:
@@ -30,27 +26,16 @@ async def copy_of(store: MemoryMetadata, runtime: VirtualRuntime) -> MemoryMetad
     return made
 
 
-class Named(Node):
-    """A node that says whether it gives proofs."""
-
-    def __init__(self, *, gives_proofs: bool) -> None:
-        super().__init__()
-        self._gives_proofs = gives_proofs
-
-    def welcome(self):
-        return msgspec.structs.replace(super().welcome(), gives_proofs=self._gives_proofs)
-
-
 class Cluster:
-    """A node that gives proofs, or one of an older version, and its store."""
+    """A node that gives proofs, and its store."""
 
-    def __init__(self, *, is_old: bool = False) -> None:
+    def __init__(self) -> None:
         self.runtime = VirtualRuntime(1)
         self.store = MemoryMetadata(self.runtime)
         self.desk = ProofDesk(self.store, self.runtime, "logstore/n1")
         self.asked = 0
         self.network = MemoryNetwork(self.runtime)
-        self.node = Named(gives_proofs=not is_old)
+        self.node = Node()
         self.node.on_request = self.answer
         self.network.serve(ADDRESS, self.node)
         self.tasks: list[asyncio.Task[None]] = []
@@ -67,7 +52,7 @@ class Cluster:
         self.tasks.append(self.runtime.spawn(give(), "proof"))
 
     def client(self, metadata: MemoryMetadata) -> ProvenTransport:
-        made = ProvenTransport(self.network.transport(), self.runtime)
+        made = ProvenTransport(self.network.transport())
         made.metadata = metadata
         return made
 
@@ -82,25 +67,6 @@ async def test_a_node_is_used_by_its_own_store_and_not_by_a_copy():
     copied = cluster.client(await copy_of(cluster.store, cluster.runtime))
     with pytest.raises(InvalidRequest, match=r"is a copy.*woodpecker backup"):
         await copied.connect(ADDRESS, timeout_ms=1000)
-
-
-@on_virtual_time
-async def test_a_node_that_gives_no_proofs_is_known_by_its_beats():
-    cluster = Cluster(is_old=True)
-    value = records.encode_node(RECORD)
-    key = keys.node(RECORD.node)
-    version = await cluster.store.put(key, value, expect=None)
-    copied = cluster.client(await copy_of(cluster.store, cluster.runtime))
-    with pytest.raises(InvalidRequest, match="is a copy"):
-        await copied.connect(ADDRESS, timeout_ms=1000)
-
-    async def beat() -> None:
-        await cluster.runtime.sleep_ms(1500)
-        await cluster.store.put(key, value, expect=version)
-
-    beating = cluster.runtime.spawn(beat(), "beat")
-    await cluster.client(cluster.store).connect(ADDRESS, timeout_ms=1000)
-    await beating
 
 
 @on_virtual_time

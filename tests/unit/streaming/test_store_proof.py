@@ -7,10 +7,7 @@ import pytest
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.log.metadata.proofs import ProofDesk
-from woodpecker.streaming.codec.records import NODES
-from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster, Done, Proven
 from woodpecker.streaming.store_proof import ProvenDialer
 from woodpecker.streaming.transport.memory import MemoryNetwork
@@ -84,24 +81,11 @@ async def test_after_a_failure_it_is_asked_again() -> None:
     assert town.proofs == 2
 
 
-async def test_an_old_process_shows_itself_by_its_beats(monkeypatch) -> None:
-    monkeypatch.setattr("woodpecker.streaming.store_proof.BEAT_TIMEOUT_MS", 300.0)
+async def test_a_server_that_does_not_know_the_question_is_not_used() -> None:
     town = Town(gives_proofs=False)
-    records, key = StreamRecords(town.store, town.runtime), NODES.key("n1")
-    record = NodeRecord(node="n1", incarnation="ab" * 16, address="there")
-    version = await records.put(key, record, expect=None)
-    with pytest.raises(Refused, match="has another store"):  # the record stands still
+    with pytest.raises(Refused, match="has another store"):
         await town.endpoint(town.store).call(DescribeCluster())
-
-    async def beat() -> None:
-        nonlocal version
-        while True:
-            await town.runtime.sleep_ms(20)
-            version = await records.put(key, record, expect=version)
-
-    beating = town.runtime.spawn(beat(), "beat")
-    assert await town.endpoint(town.store).call(DescribeCluster()) == Done()
-    beating.cancel()
+    assert town.coordinator.asked == 0
 
 
 @on_virtual_time

@@ -7,16 +7,13 @@ metadata store is unreachable, nodes that have already done so remain usable.
 
 from __future__ import annotations
 
-from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.log.formats import keys
 from woodpecker.log.formats.messages import Prove, Proven, RefusedReply
 from woodpecker.log.metadata.base import MetadataStore
-from woodpecker.log.metadata.proofs import is_same_store, is_written
+from woodpecker.log.metadata.proofs import is_same_store
 from woodpecker.log.rpc.base import Link, Transport
 
 PROOF_TIMEOUT_MS = 10_000
-BEAT_TIMEOUT_MS = 6_000.0  # Nodes that cannot give proofs write a heartbeat every second or two.
 
 HOW_TO_DETACH = "to get an independent store, run `woodpecker backup` on the original and then `woodpecker restore`"
 
@@ -29,9 +26,8 @@ class ProvenTransport:
             no proof is required.
     """
 
-    def __init__(self, transport: Transport, runtime: Runtime) -> None:
+    def __init__(self, transport: Transport) -> None:
         self._transport = transport
-        self._runtime = runtime
         self._proven: set[tuple[str, str, str]] = set()
         self.metadata: MetadataStore | None = None
 
@@ -63,9 +59,6 @@ class ProvenTransport:
         self._proven.add(who)
 
     async def _has_our_store(self, link: Link, metadata: MetadataStore) -> bool:
-        if not link.welcome.gives_proofs:
-            record = keys.node(link.welcome.node)
-            return await is_written(metadata, record, self._runtime, BEAT_TIMEOUT_MS)
         answer = (await link.send(Prove(), timeout_ms=PROOF_TIMEOUT_MS)).message
         if isinstance(answer, RefusedReply):
             raise Unavailable(f"node {link.welcome.node}: {answer.text}")

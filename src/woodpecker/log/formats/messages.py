@@ -58,7 +58,7 @@ class Welcome(Message, frozen=True, tag="welcome"):
     zone: str = ""
     proof: bytes = b""  # HMAC-SHA256(secret, "node" + nonce of the client + nonce of the node)
     max_payload_bytes: int = 0
-    gives_proofs: bool = False  # the node supports ``Prove``
+    gives_proofs: bool = False  # always set, because clients of 0.6.0 ask for no proof otherwise
 
 
 # --- writers ---
@@ -230,10 +230,7 @@ class Tell(Message, frozen=True, tag="tell"):
 
 
 class Prove(Message, frozen=True, tag="prove"):
-    """Asks the node to prove which store it uses. The reply is Proven.
-
-    Send it only to nodes whose ``Welcome`` has ``gives_proofs``.
-    """
+    """Asks the node to prove which store it uses. The reply is Proven."""
 
 
 class Proven(Message, frozen=True, tag="proven"):
@@ -256,7 +253,7 @@ class Status(Message, frozen=True, tag="status"):
 class ListSegments(Message, frozen=True, tag="list_segments"):
     """Lists the node's copies from (log_id, segment_id) on.
 
-    The reply is Status, with a JSON array. ``one_log`` leaves out other logs, except on older nodes.
+    The reply is Status, with a JSON array. ``one_log`` leaves out other logs.
     """
 
     log_id: str = ""

@@ -76,10 +76,7 @@ async def is_same_store(store: MetadataStore, proof: Proof) -> bool:
 
 
 async def is_written(store: MetadataStore, key: str, runtime: Runtime, timeout_ms: float) -> bool:
-    """Whether somebody writes the record at ``key`` now: a proof for processes too old to give one.
-
-    They beat: the record changes every second or two. In a copy it stands still. Raises: Unavailable.
-    """
+    """Whether somebody writes the record at ``key`` within the time. Raises: Unavailable."""
     first = await store.get(key)
     until_ms = runtime.monotonic_ms() + timeout_ms
     while first is not None and (left_ms := until_ms - runtime.monotonic_ms()) > 0:

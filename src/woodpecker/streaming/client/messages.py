@@ -246,8 +246,7 @@ class Message:
         """The offset at which Kafka clients see the message in its partition.
 
         It is None if the message was not received from a channel, is ephemeral, or was written
-        before the store reached feature level 2, which introduced offsets. It is also None if the
-        server is too old to report it.
+        before the store reached feature level 2, which introduced offsets.
         """
         shift: int | None = getattr(self, "_offset_shift", None)
         return None if shift is None else shift + self._seq + self._index

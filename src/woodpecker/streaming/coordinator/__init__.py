@@ -35,6 +35,6 @@ Adding partitions to a channel takes four steps:
    ``streaming/client/layout.py`` asks for the new partitions, which the coordinator answers from
    memory, and tells the running readers and producers.
 
-Clients of earlier versions do not follow this, so leaders report new subscriptions to the
-coordinator (``streaming/node/new_subscriptions.py``).
+A client that cannot reach the coordinator misses this, so leaders report new subscriptions to
+the coordinator (``streaming/node/new_subscriptions.py``).
 """

@@ -103,7 +103,7 @@ class GroupMeter:
                 request = ListEnds(pchannel=pchannel, after=pages[-1].vcids[-1] if pages else 0)
                 pages.append(await ask_owner(self._env, pchannel, request, "measure lag"))
         except WoodpeckerError:
-            # The leader is unreachable, or too old to know the request.
+            # The leader is unreachable.
             return False
         self._pages[pchannel] = pages
         if revision is not None:

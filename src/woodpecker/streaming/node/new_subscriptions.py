@@ -1,7 +1,7 @@
 """Reports new subscriptions to the coordinator, which adds them to partitions that lack them.
 
-A client of an earlier version subscribes only to the partitions that it saw when it opened the
-channel. A current client does the same if it cannot reach the coordinator.
+A client that cannot reach the coordinator subscribes only to the partitions that it saw when it
+opened the channel.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 
 from woodpecker.base.runtime.waves import in_pool
-from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import Channel
@@ -21,15 +21,10 @@ Ends = Mapping[Key, tuple[Channel, int]]
 """The channel and the durable end of each copied partition, by topic and number."""
 
 
-async def copied_keys(link: Link, channels: Mapping[Key, Channel]) -> dict[str, set[Key]] | None:
-    """Return where each group has copied offsets, or None if the service is too old to say."""
+async def copied_keys(link: Link, channels: Mapping[Key, Channel]) -> dict[str, set[Key]]:
+    """Return where each group has copied offsets."""
     keys = {channel.vcid: key for key, channel in channels.items()}
-    try:
-        found = await link.mirrors.copied_groups(list(channels.values())) if keys else {}
-    except InvalidRequest as error:
-        if "UNIMPLEMENTED" in str(error):
-            return None
-        raise
+    found = await link.mirrors.copied_groups(list(channels.values())) if keys else {}
     return {name: {keys[vcid] for vcid in vcids} for name, vcids in found.items()}
 
 
@@ -79,7 +74,7 @@ class GroupCopier:
         known = {name: own.keys() & ends for name, own in self._copied.items()}
         try:
             channels = {key: channel for key, (channel, _) in ends.items()} if is_full else {}
-            for name, keys in (await copied_keys(link, channels) or {}).items():
+            for name, keys in (await copied_keys(link, channels)).items():
                 known[name] = known.get(name, set()) | keys
         except WoodpeckerError as error:
             errors[""] = error

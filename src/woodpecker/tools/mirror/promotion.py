@@ -94,7 +94,7 @@ async def check_late_writes(
             for own in pairs
             for partition in own
         }
-        groups, _ = await read_groups(link, {}, channels)
+        groups = await read_groups(link, {}, channels)
         compared = await link.compare(
             {partition: own[partition] for own in pairs for partition in own}
         )

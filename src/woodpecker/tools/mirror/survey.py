@@ -134,7 +134,7 @@ async def survey(link: Link, scope: Scope, stage: Stage, earlier: Facts | None =
         usable = [topic for topic in topics.located if topic.there and not topic.facts.refusal]
         counts = {topic.facts.name: topic.facts.partitions_there for topic in usable}
         # The groups come first, so that a running one cannot seem to be beyond the end.
-        groups, lists_copies = await read_groups(link, counts, topics.channels)
+        groups = await read_groups(link, counts, topics.channels)
         of_acls = await _acl_findings(scope.acls, list(counts), stage) if scope.acls else []
         await _compare_each(link, scope, topics.located, groups.values())
         await in_pool(lambda topic: _add_removed_bytes(link, topic), usable, AT_ONCE)
@@ -148,7 +148,6 @@ async def survey(link: Link, scope: Scope, stage: Stage, earlier: Facts | None =
             groups=groups,
             unmirrored=topics.unmirrored,
             of_acls=of_acls,
-            lists_copies=lists_copies,
             earlier=earlier,
         )
         return Survey(facts, topics)
@@ -285,7 +284,6 @@ async def _compare(
             unread_below=after_messages if read_to == result.offsets.end else result.offsets.end,
             size_bytes=result.state.size_bytes,
             oldest_ms=result.state.oldest_ms,
-            is_measured=result.state.oldest_ms > 0 or result.state.start == result.state.end,
             kept_from=result.state.start if partition.topic in reverted else 0,
             copied_ms=result.state.copied_ms,
             health=result.state.health,

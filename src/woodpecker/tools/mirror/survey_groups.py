@@ -26,8 +26,8 @@ TRIES = 8
 
 async def read_groups(
     link: Link, counts: Mapping[str, int], channels: Mapping[Key, Channel]
-) -> tuple[dict[str, GroupFacts], bool]:
-    """Return the groups by name, and ``Facts.lists_copies``. One group's error stays in its facts.
+) -> dict[str, GroupFacts]:
+    """Return the groups by name. One group's error stays in its facts.
 
     Args:
         counts: The number of partitions that each checked topic has in the source.
@@ -37,7 +37,7 @@ async def read_groups(
     copies = await copied_keys(link, channels)
 
     async def read(name: str) -> GroupFacts:
-        copied, is_first = (copies or {}).get(name, set()), True
+        copied, is_first = copies.get(name, set()), True
 
         async def attempt() -> GroupFacts:
             nonlocal is_first
@@ -57,8 +57,8 @@ async def read_groups(
             )
         return replace(facts, has_copies=bool(copied))
 
-    groups = await in_pool(read, sorted({*listed, *(copies or ())}), AT_ONCE)
-    return {group.name: group for group in groups}, copies is not None
+    groups = await in_pool(read, sorted({*listed, *copies}), AT_ONCE)
+    return {group.name: group for group in groups}
 
 
 async def _in_source(link: Link, group: SourceGroup, counts: Mapping[str, int]) -> GroupFacts:

@@ -13,12 +13,9 @@ from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.observability.base import SILENT
 from woodpecker.testing.virtual import VirtualRuntime
 from woodpecker.tools import backup
-from woodpecker.tools.backup import place as places
+from woodpecker.tools.backup.place import BackupRepository
 from woodpecker.tools.backup.restoring import Choices, restore_all
 from woodpecker.tools.backup.sources import open_backup
-
-# The histories of tests/property also run on release 0.2.0, which has only the second name.
-BackupRepository = getattr(places, "BackupRepository", None) or places.Place
 
 
 class Watched(FaultyObjectStore):

@@ -19,7 +19,6 @@ from woodpecker.errors import Conflict, InvalidRequest, Unavailable
 from woodpecker.kafka.admin.routing import Router
 from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest, OffsetFetchRequest
 from woodpecker.streaming.core.mirror import health
-from woodpecker.streaming.node.mirror.partitions import PartitionRequests
 from woodpecker.streaming.requests import ChangeChannel
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools.mirror.core.facts import Stage
@@ -99,16 +98,6 @@ async def test_limits_that_the_source_has_not_applied_yet_hold_up_the_promotion(
         pair.limits["t", setting] = "1000000"
         await pair.promote()
         assert (await pair.here.settings("t"))[setting] == "1000000"
-
-
-@on_virtual_time
-async def test_the_check_says_so_if_an_older_member_reports_no_sizes(monkeypatch):
-    async with with_group() as pair:
-        pair.limits["t", "retention.bytes"] = "1000"
-        await pair.copy()
-        assert not any("limits" in one for one in (await pair.verdict()).remarks)
-        monkeypatch.setattr(PartitionRequests, "_with_size", lambda _, state: state)
-        assert any("did not check the limits" in one for one in (await pair.verdict()).remarks)
 
 
 @on_virtual_time

@@ -90,9 +90,6 @@ class Census:
             self._floor = max(self._floor, reply.floor)
             page = msgspec.json.decode(reply.text, type=list[_Copy])
             for copy in page:
-                # An older node goes on to the next log.
-                if self._log_id not in ("", copy.log_id):
-                    return
                 yield copy
             if len(page) < PAGE_COPIES:
                 return

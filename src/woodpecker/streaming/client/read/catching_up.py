@@ -58,7 +58,8 @@ def may_be_cut_off(position: Position, point: Position) -> bool:
     """
     if position == Position(0):
         return False
-    # Older servers give a broadcast no term, but ticks never decrease within one history.
+    # A position that an older release stored for a broadcast has no term.
+    # But ticks never decrease within one history.
     return (
         point.term - position.term >= LEAST_TERM_JUMP if point.term else point.tick > position.tick
     )

@@ -106,7 +106,7 @@ class ChannelCheck:
 
         Args:
             points: read points that were taken after the state was found, if the caller has any.
-        Raises: InvalidRequest: a leader is too old. Unavailable, NotFound.
+        Raises: InvalidRequest, Unavailable, NotFound.
         """
         layout = self.layout
         if len(positions) > len(layout.partitions):

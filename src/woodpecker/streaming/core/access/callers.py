@@ -9,7 +9,7 @@ from woodpecker.streaming.core.access.names import GROUP_MARK, issuer_prefix
 
 
 def caller_text(who: Who) -> str:
-    """Return the user's name, or with groups a text that older members take for an unknown user.
+    """Return the user's name, or with groups a text that cannot be the name of any user.
 
     It has no more characters than the token that named the groups, so it fits into a header.
     """

@@ -4,8 +4,8 @@ A plain batch without a filter is passed on unchanged. Single messages are inspe
 of them must be selected. Large native batches are decoded and filtered in steps, but sent
 only after the last step. Kafka batches that the server unpacks are sent in parts.
 
-[C800] Every part but the last has ``more`` set. An older Python client, which does not join
-parts, gets a native batch in one frame, unless it cannot fit into one.
+[C800] Every part but the last has ``more`` set. A client that does not join
+parts gets a native batch in one frame, unless it cannot fit into one.
 """
 
 from __future__ import annotations
@@ -224,7 +224,7 @@ def outgoing_of_entry(
     """Do the same as ``outgoing_of`` for the messages of an archive's entry from ``start`` on."""
     is_whole = (entry.seq, 0) >= (start.seq, start.index)
     is_unfiltered = is_whole and where == ANYTHING and _precedes(entry.seq, entry.tick, stop)
-    # Older clients number the records of a batch by counting, which is wrong after compaction.
+    # The records of a packed batch have the indexes 0, 1, ..., which is untrue after compaction.
     if unpacks and is_unfiltered and entry.kind == KAFKA and entry.messages == entry.span:
         messages = Messages(payloads=entry.payloads)
         return OutgoingBatch(

@@ -33,7 +33,6 @@ class PartitionFacts:
         unread_below: A group at this offset or above has no message left to read.
         size_bytes: The size of its copy. It is an estimate if nothing was copied yet.
         oldest_ms: No message of its copy arrived before this time. It is 0 without messages.
-        is_measured: False if its leader is of a release that reports neither of those two.
         kept_from: The start of a copy whose promotion was reverted, and 0 for any other.
         removed_bytes: An estimate of what the source has below ``kept_from``.
     """
@@ -42,7 +41,6 @@ class PartitionFacts:
     unread_below: int
     size_bytes: int = 0
     oldest_ms: int = 0
-    is_measured: bool = True
     kept_from: int = 0
     removed_bytes: int = 0
     copied_ms: int = 0
@@ -131,7 +129,6 @@ class Facts:
     Attributes:
         unmirrored: The topics of the source that are no mirrors here, and never were.
         of_acls: The findings about users, with ``--acls``.
-        lists_copies: False if the service is too old to list the groups that it has copies of.
         earlier: The look before this one, which shows what is still changing.
     """
 
@@ -141,7 +138,6 @@ class Facts:
     groups: Mapping[str, GroupFacts]
     unmirrored: frozenset[str] = frozenset()
     of_acls: Sequence[Finding] = ()
-    lists_copies: bool = True
     earlier: Facts | None = None
 
     def partition(self, key: Key) -> PartitionFacts | None:

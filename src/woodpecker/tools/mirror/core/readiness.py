@@ -433,15 +433,3 @@ def _remarks(facts: Facts) -> Iterator[str]:
             "make sure that no consumer that assigns partitions itself still reads for a group with "
             f"messages left to read and no member in the source: {', '.join(counts)}"
         )
-    if unmeasured := {
-        name
-        for name in facts.topics
-        for partition in facts.topics[name].partitions
-        if not partition.is_measured
-    }:
-        yield (
-            f"did not check the limits on size and age of {first_few(unmeasured)}, which may remove "
-            "unread messages after a promotion: upgrade all members for that"
-        )
-    if not facts.lists_copies:
-        yield "did not look for groups that the source has deleted: upgrade this service for that"
