@@ -369,7 +369,7 @@ async def subscribe(topic, name):
 
 
 @pytest.mark.parametrize("send", [Topic.native, Topic.transaction, Topic.kafka])
-@pytest.mark.parametrize("name", ["billing", "iceberg:shop.users:1", "replica.state@saved"])
+@pytest.mark.parametrize("name", ["billing", "iceberg:shop.users:1"])
 @on_virtual_time
 async def test_a_tombstone_waits_for_every_subscription(send, name):
     async with a_topic() as topic:

@@ -403,3 +403,15 @@ async def test_a_save_that_fails_after_its_upload_deletes_its_objects(monkeypatc
         with pytest.raises(wp.Unavailable):
             await replica.snapshot()
         assert await db.saved.objects.list() == []
+
+
+@on_virtual_time
+async def test_no_consumer_can_acknowledge_what_the_snapshots_need():
+    async with database(1) as db:
+        async with Rows().of(db.rows, db.saved) as replica:
+            await replica.snapshot()
+        await send(db.rows, "after the snapshot")
+        with pytest.raises(wp.InvalidRequest, match="for a replica's snapshots"):
+            async with db.rows.subscribe(HOLD):
+                pass
+        assert (await db.rows.trim("latest")).held_by == HOLD

@@ -9,6 +9,7 @@ from contextlib import nullcontext
 from functools import partial
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.rules.channel_snapshots import logs_in
 from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.read.start import channel_in, out_of_range
@@ -29,6 +30,10 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
     """Return a subscription's state. With ``attach``, create it if needed and become its holder."""
     await channel_of(serving, request.vcid)
     key, subscriptions = _key_of(request), serving.subscriptions
+    if request.attach and logs_in(request.cursor):
+        # A consumer's acknowledgements would release what the snapshots need [C851].
+        text = f"{request.cursor!r} keeps messages for a replica's snapshots: use another name"
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
     store = await subscriptions.store()
     if not (request.attach or request.create):
         return _answer(key, await store.find(key) or _not_found(serving, key))
