@@ -63,6 +63,7 @@ def test_subscriptions_with_their_lag(cli, channel) -> None:
         "deleted": True,
     }
     assert "subscription list" in cli.fails(4, "subscription", "describe", channel, "audit")
+    assert "subscription list" in cli.fails(4, "subscription", "delete", channel, "audit")
 
 
 def test_the_filter_of_a_subscription_is_shown(cli, channel, tmp_path) -> None:

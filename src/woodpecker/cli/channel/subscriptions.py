@@ -14,6 +14,7 @@ from woodpecker.cli.common.output import bytes_text, print_facts, print_json, pr
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_streaming
 from woodpecker.cli.common.times import amount
+from woodpecker.errors import NotFound, OutOfRange
 
 if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel
@@ -251,15 +252,20 @@ def delete(ctx: typer.Context, name: ChannelName, cursor: CursorName) -> None:
     session.writable()
 
     async def work(client: StreamingClient) -> None:
-        await (await client.open_channel(name)).delete_subscription(cursor)
+        channel = await client.open_channel(name)
+        # After a typing error, the real subscription would go on holding its messages.
+        if all(state.name != cursor for state in await channel.subscriptions()):
+            raise NotFound(
+                f"channel {name!r} has no subscription {cursor!r}: "
+                f"`woodpecker subscription list {name}` shows them"
+            )
+        await channel.delete_subscription(cursor)
 
     with_streaming(session, work)
     session.report({"cursor": cursor, "deleted": True}, f"deleted subscription {cursor}")
 
 
 async def _facts(channel: Channel, state: SubscriptionState, count_for_s: float) -> dict[str, Any]:
-    from woodpecker.errors import OutOfRange
-
     try:
         lag = await channel.partition(state.partition).lag(state.name, count_for_s=count_for_s)
     except OutOfRange:
