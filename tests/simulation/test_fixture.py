@@ -171,11 +171,11 @@ def test_faults_befall_processes_until_they_are_healed() -> None:
     simulate(scenario, 1)
 
 
-@pytest.mark.parametrize("kind", ["file", "quorum"])
-def test_a_kind_that_the_simulator_lacks_is_refused(kind: str) -> None:
+@pytest.mark.parametrize("mode", ["file", "quorum"])
+def test_a_mode_that_the_simulator_lacks_is_refused(mode: str) -> None:
     async def scenario(sim: Simulation) -> None:
         async with sim.client() as client:
-            await client.create_log("orders", kind=kind)
+            await client.create_log("orders", mode=mode)
 
     with pytest.raises(ScenarioFailed, match="no disks or nodes"):
         simulate(scenario, 0)

@@ -58,7 +58,7 @@ async def test_both_ways_answer_alike(monkeypatch):
 
     monkeypatch.setattr(server, "answer_at_once", noting)
     answers = await conversation()
-    assert quick == ["ApiVersions", "SaslHandshake", *["Heartbeat"] * 4]
+    assert quick == [*["ApiVersions"] * 2, "SaslHandshake", *["Heartbeat"] * 4]
     assert [one.error_code for one in answers[-2:]] == [
         Error.REBALANCE_IN_PROGRESS,
         Error.UNKNOWN_MEMBER_ID,

@@ -65,7 +65,7 @@ class SimAdapters:
     def check_kind(self, kind: Kind, storage: str) -> None:
         if kind is not Kind.OBJECT:
             raise InvalidRequest(
-                f"the simulator has no disks or nodes for kind '{kind}': use 'object'"
+                f"the simulator has no disks or nodes for mode '{kind}': use 'object'"
             )
 
     def next_kind(self, kind: Kind, storage: str) -> Kind:
