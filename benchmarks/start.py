@@ -12,6 +12,9 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from tests.integration.released_kit import released_env
+from tests.processes import SRC
+
 from woodpecker.base.host.children import WOODPECKER
 from woodpecker.base.host.machine import cpu_seconds_of
 from woodpecker.bench.goals.table import HEAD, Found, Goal
@@ -29,26 +32,30 @@ UP = Goal("`woodpecker up` until its first channel exists, CPU time", None, " ms
 HELP = Goal("`woodpecker --help`, CPU time", 300, " ms")
 BY_STORE = Goal("`woodpecker channel list` with `--store`, CPU time", 800, " ms")
 BY_ADDRESS = Goal("`woodpecker channel list` with the service's address, CPU time", 800, " ms")
+CREATE = Goal("`woodpecker log create`, CPU time", None, " ms")
 
 RUNS = 9
 
 
-async def measure(base: str, runs: int) -> list[Found]:
+async def measure(woodpecker: Sequence[str], base: str, runs: int) -> list[Found]:
     """Run each command several times against one service, beside an empty Python program."""
     # The first server compiles the bytecode.
-    async with _server(base):
-        pass
-    async with _server(base) as (pid, store, address):
-        started = Found(goal=UP, value=1000 * cpu_seconds_of(pid))
+    starts = []
+    for _ in range(runs + 1):
+        async with _server(woodpecker, base) as (pid, _, _):
+            starts.append(1000 * cpu_seconds_of(pid))
+    started = Found(goal=UP, value=median(starts[1:]))
+    async with _server(woodpecker, base) as (_, store, address):
         empty = await _median_ms([sys.executable, "-c", ""], {}, runs)
         commands = [
             Found(
                 goal=goal,
-                value=await _median_ms([*WOODPECKER, *words], variables, runs),
+                value=await _median_ms([*woodpecker, *words], variables, runs),
                 limit=f"an empty Python program: {empty:.0f} ms",
             )
             for goal, words, variables in (
                 (HELP, ["--help"], {}),
+                (CREATE, ["log", "create", "wal", "--exist-ok", "--store", store], {}),
                 (BY_STORE, ["channel", "list", "--store", store], {}),
                 (BY_ADDRESS, ["channel", "list"], address),
             )
@@ -57,17 +64,19 @@ async def measure(base: str, runs: int) -> list[Found]:
 
 
 @asynccontextmanager
-async def _server(base: str) -> AsyncIterator[tuple[int, str, Mapping[str, str]]]:
+async def _server(
+    woodpecker: Sequence[str], base: str
+) -> AsyncIterator[tuple[int, str, Mapping[str, str]]]:
     """Yield a new server's process id, its store, and the variable that has its address."""
     with TemporaryDirectory(dir=base) as directory:
         store, port = str(Path(directory, "store")), free_port()
         # An installed package has its bytecode.
-        up = ["env", "PYTHONDONTWRITEBYTECODE=", *WOODPECKER, "up", "--store", store]
+        up = ["env", "PYTHONDONTWRITEBYTECODE=", *woodpecker, "up", "--store", store]
         up += ["--port", str(port), "--kafka", "off"]
         address = {"WOODPECKER_STREAMING_ADDRESS": f"{HOST}:{port}"}
         async with serving(up, port, Path(directory, "up.log")) as server:
             # This waits until the service answers, which it does once the store names it.
-            await _cpu_ms([*WOODPECKER, "channel", "create", "orders"], address)
+            await _cpu_ms([*woodpecker, "channel", "create", "orders"], address)
             yield server.pid, store, address
 
 
@@ -102,9 +111,12 @@ def _children_s() -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.start", description=__doc__)
     parser.add_argument("--runs", type=int, default=RUNS, help="of each command")
-    runs = parser.parse_args().runs
+    parser.add_argument("--release", metavar="COMMIT", help="measure that commit instead")
+    given = parser.parse_args()
+    source = released_env(given.release)["PYTHONPATH"] if given.release else SRC
+    woodpecker = ["env", f"PYTHONPATH={source}", *WOODPECKER]
     with TemporaryDirectory() as base:
-        rows = run_benchmark(measure(base, runs))
+        rows = run_benchmark(measure(woodpecker, base, given.runs))
     print(*HEAD, *(row.line() for row in rows), sep="\n")
 
 
