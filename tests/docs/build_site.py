@@ -89,7 +89,7 @@ def copy_page(root: Path, page: Path, pages: Path) -> None:
 def build(root: Path, directory: Path) -> int:
     """Write the site to ``directory/html``, and return Zensical's exit code."""
     shutil.rmtree(directory, ignore_errors=True)
-    for page in [*root.glob("*.md"), *root.glob("tests/*.md"), *root.glob("docs/**/*.md")]:
+    for page in [*root.glob("*.md"), *root.glob("*/README.md"), *root.glob("docs/**/*.md")]:
         copy_page(root, page, directory / "pages")
     nav = json.dumps(navigation((root / "README.md").read_text(encoding="utf-8")))
     (directory / "mkdocs.yml").write_text(f"{SETTINGS}nav: {nav}\n", encoding="utf-8")
