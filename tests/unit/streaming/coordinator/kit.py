@@ -17,6 +17,7 @@ from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Gauge
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.coordinator.service import Coordinator
+from woodpecker.streaming.core.cluster.traffic import LogTraffic, report
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -138,6 +139,16 @@ class FakeNode:
 
     # --- ManagerServer ---
 
+    def _traffic(self, status: PchannelStatus) -> LogTraffic:
+        """Divide a log's bytes evenly among the partitions that were created in it."""
+        vcids = {
+            request.vcid
+            for node in self.world.nodes.values()
+            for request in node.requests
+            if isinstance(request, AppendControl) and request.pchannel == status.pchannel
+        }
+        return report(status.pchannel, {vcid: int(status.bytes_s / len(vcids)) for vcid in vcids})
+
     async def status(self, stream: Any) -> None:
         await stream.receive()
         told: dict[str, PchannelStatus] = {}
@@ -152,6 +163,7 @@ class FakeNode:
                     incarnation=self.session.incarnation,
                     is_full=is_full,
                     pchannels=changed,
+                    traffic=[self._traffic(status) for status in now.values() if status.bytes_s],
                     clock_us=self.runtime.now_us() + self.clock_off_us,
                 )
             )
