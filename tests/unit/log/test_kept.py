@@ -80,3 +80,20 @@ async def test_what_the_newest_manifest_names_and_is_not_there_is_damage() -> No
     await world.env().adapters.objects("").delete([first.sealed.key])
     with pytest.raises(Corrupt, match="is missing"):
         await retention_jobs.drop_trimmed(world.env(), NAME)
+
+
+async def test_a_drop_without_a_note_survives_that_another_worker_has_dropped_all(monkeypatch):
+    world, log = await made(3)
+    env, try_note = world.env(), retention_jobs.try_note
+
+    async def overtaken(*_):
+        monkeypatch.setattr(retention_jobs, "try_note", try_note)
+        await run(world.env())
+        return False
+
+    await retention_jobs.trim(env, NAME, log.log_id, before=12)
+    monkeypatch.setattr(retention_jobs, "try_note", overtaken)
+    assert await retention_jobs.drop_trimmed(env, NAME) == 0
+    assert retention_jobs.try_note is try_note
+    assert (await log._manifest()).anchor.seq == 12
+    await check_sound(world.env(), log, next_seq=12)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -204,12 +205,15 @@ async def drop_trimmed(env: Environment, name: str, *, log_id: str | None = None
         is_noted = await try_note(env, notes.anchor(after), after)
         if not is_noted and anchor.seq == manifest.next_seq:
             # Only the last segment still shows where the log ends [L39].
-            if not (doomed := doomed[:-1]):
+            if len(doomed) == 1:
                 _log.warning(
                     "log %s keeps a trimmed segment until %s accepts writes", name, env.url
                 )
                 return count
-            anchor = await _anchor_after(env, manifest, doomed[-1])
+            all_but_last = partial(_doomed, env, below_id=doomed[-1].id)
+            doomed, anchor = await on_kept(env, manifest, all_but_last)
+            if anchor is None:
+                continue
             after = replace(manifest, anchor=anchor)
         await env.catalog.change(name, DropSegments(log_id=manifest.log_id, anchor=anchor))
         env.hub.moved(manifest.log_id)
@@ -255,9 +259,11 @@ async def _drop_blocks(env: Environment, manifest: Manifest, segment: Segment) -
         # The file is on another host, or the nodes are unreachable.
 
 
-async def _doomed(env: Environment, manifest: Manifest) -> tuple[list[Segment], Anchor | None]:
+async def _doomed(
+    env: Environment, manifest: Manifest, below_id: float = math.inf
+) -> tuple[list[Segment], Anchor | None]:
     """Return the segments to drop and the new anchor, which is None if there are none."""
-    doomed = [segment async for segment in _trimmed(env, manifest)]
+    doomed = [segment async for segment in _trimmed(env, manifest) if segment.id < below_id]
     return doomed, await _anchor_after(env, manifest, doomed[-1]) if doomed else None
 
 
