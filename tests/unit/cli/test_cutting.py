@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from woodpecker.cli.common.cutting import JsonLines, Lines, Pieces, make_cutter
@@ -38,6 +38,8 @@ def _as_lines(entries) -> bytes:
 
 @given(bytes_with_newlines, st.lists(st.integers(1, 4)))
 def test_lines_are_the_input_again(data: bytes, sizes: list[int]) -> None:
+    # Input that begins like UTF-16 is refused.
+    assume(not (data.startswith(b"\xff\xfe") and data[2:4].count(0) == 1))
     entries = _cut(Lines(), _pieces(data, sizes))
     assert _as_lines(entries) == data
     assert len(entries) == len(data.split(b"\n")) - (data.endswith(b"\n") or not data)
