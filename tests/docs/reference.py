@@ -57,7 +57,7 @@ CHAPTERS = {
     "Consumers and subscriptions": (
         "streaming.Consumption", "streaming.BatchConsumption", "streaming.Subscription",
     ),
-    "Replicas of channels": ("streaming.ChannelReplica",),
+    "Replicas of channels": ("streaming.ChannelReplica", "streaming.MessageList"),
     "Shared subscriptions": (
         "streaming.SharedSubscription", "streaming.SharedMessage", "streaming.QueueState",
         "streaming.Redrive",

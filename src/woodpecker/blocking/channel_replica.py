@@ -40,6 +40,11 @@ class ChannelReplica(Shown, Handle):
         return self._inner.positions
 
     @property
+    def bookmark(self) -> str:
+        """A string for the state's place in all partitions, which every replica of the channel accepts."""
+        return self._inner.bookmark
+
+    @property
     def ended_by(self) -> BaseException | None:
         """The error that ended this replica, or None if there has been none."""
         return self._inner.ended_by

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.queues.state import QueueState
     from woodpecker.streaming.client.queues.worker import SharedMessage
     from woodpecker.streaming.client.read.deliveries import BatchConsumption, Consumption
+    from woodpecker.streaming.client.replicas.message_list import MessageList
     from woodpecker.streaming.client.replicas.replica import ChannelReplica
     from woodpecker.streaming.client.subscriptions.admin import Lag, SubscriptionState
     from woodpecker.streaming.client.subscriptions.subscription import Subscription
@@ -41,6 +42,7 @@ __all__ = [
     "Consumption",
     "Lag",
     "Message",
+    "MessageList",
     "Position",
     "Producer",
     "QueueState",
@@ -69,6 +71,7 @@ _HOMES = {
     "Consumption": "woodpecker.streaming.client.read.deliveries",
     "Lag": "woodpecker.streaming.client.subscriptions.admin",
     "Message": "woodpecker.streaming.client.messages",
+    "MessageList": "woodpecker.streaming.client.replicas.message_list",
     "Position": "woodpecker.streaming.core.values",
     "Producer": "woodpecker.streaming.client.write.producer",
     "QueueState": "woodpecker.streaming.client.queues.state",

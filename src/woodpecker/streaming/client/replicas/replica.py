@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from reprlib import repr as brief
 from typing import Self
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -28,8 +29,8 @@ from woodpecker.streaming.client.connection.failures import without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout, origin_of
-from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.read.catching_up import may_be_cut_off
+from woodpecker.streaming.client.replicas.message_list import MessageList
 from woodpecker.streaming.client.replicas.ordered_reader import NOWHERE, OrderedReader
 from woodpecker.streaming.client.replicas.snapshots import (
     ChannelCheck,
@@ -42,13 +43,15 @@ from woodpecker.streaming.client.replicas.snapshots import (
     snapshot_position,
 )
 from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP
+from woodpecker.streaming.core.bookmarks import bookmark_of, positions_in
 from woodpecker.streaming.core.values import PartitionId, Position
 from woodpecker.streaming.requests import ReadPoint
 
 SAVE_TRIES = 8
 NEWER_SNAPSHOT_POLL_MS = 1_000.0
 
-ApplyList = Callable[[list[Message]], object]
+ApplyList = Callable[[MessageList], object]
+Written = Position | str | Sequence[Position] | Mapping[str, Position]
 
 _log = logging.getLogger("woodpecker.replica")
 
@@ -137,6 +140,11 @@ class ChannelReplica(BaseReplica):
         """A position for each partition. The state contains all messages below them."""
         return [position.of(self._origin(at)) for at, position in enumerate(self._positions)]
 
+    @property
+    def bookmark(self) -> str:
+        """A string for the state's place in all partitions, which every replica of the channel accepts."""
+        return self._bookmark_at(self._positions, {}, self._tombstones, self._count)
+
     async def open(self) -> Self:
         """Internal: load the newest snapshot, and apply the messages up to the end."""
         try:
@@ -151,25 +159,55 @@ class ChannelReplica(BaseReplica):
         self._has_opened = True
         return self
 
-    async def wait_for(self, position: Position, *, timeout_s: float | None = None) -> None:
-        """Wait until the message at ``position`` has been applied, for example to read your own write.
+    async def wait_for(self, position: Written, *, timeout_s: float | None = None) -> None:
+        """Wait until a write has been applied, or until the state is as new as a bookmark.
 
         Args:
-            position: As a producer, a commit or a broadcast has returned it, in any partition.
+            position: What a producer, a commit or a broadcast has returned: the position of a
+                message in any partition, or several of them. Or a bookmark of any replica.
             timeout_s: How long to wait. By default there is no limit.
         Raises:
             TimeoutError: ``timeout_s`` has passed. The replica stays usable.
-            InvalidRequest: The position belongs to another channel, or does not name its partition.
-            OutOfRange: A restore has cut the position off.
+            InvalidRequest: It belongs to another channel, or does not name its partition.
+            OutOfRange: A restore has cut it off.
         """
-        if not isinstance(position, Position):
-            raise InvalidRequest(f"wait_for needs the position of a message, not {position!r}")
+        ends = self._ends_of(position)
         _check_seconds("timeout_s", timeout_s)
         self._check()
         async with asyncio.timeout(timeout_s):
-            number = await self._layout.index_of(position)
-            await self._check_position(number, position)
-            await self._reach({number: position.after()}, "wait_for")
+            points: dict[int, Position] = {}
+            for end in ends:
+                number = await self._layout.index_of(end)
+                await self._check_position(number, end)
+                points[number] = max(end, points.get(number, end))
+            await self._reach(points, "wait_for")
+
+    def _ends_of(self, written: Written) -> list[Position]:
+        layout = self._layout
+        if isinstance(written, str):
+            ends = positions_in(written)
+            own = [end for end in ends if layout.is_whole or end.partition == layout.first_number]
+            return own or ends
+        found: Sequence[object]
+        if isinstance(written, Mapping):
+            # A broadcast may have gone to other channels too.
+            first = layout.first.name
+            found = [
+                position
+                for name, position in written.items()
+                if (str(name).partition(":")[0] if layout.is_whole else name) == first
+            ]
+            if not found:
+                raise InvalidRequest(f"{self!r}: that broadcast was not written to its channel")
+        else:
+            found = written if isinstance(written, list | tuple) else [written]
+        ends = [position.after() for position in found if isinstance(position, Position)]
+        if len(ends) < len(found):
+            raise InvalidRequest(
+                "wait_for needs the position of a message, a list of them, the result of a "
+                f"broadcast or a bookmark, not {brief(written)}"
+            )
+        return ends
 
     async def catch_up(
         self, *, max_age_s: float | None = None, timeout_s: float | None = None
@@ -236,6 +274,18 @@ class ChannelReplica(BaseReplica):
         if not tick and self._reader is not None and number < len(self._positions):
             tick = self._reader.created_tick(number)
         return replace(origin_of(self._layout.partitions[number]), created_tick=tick)
+
+    def _bookmark_at(
+        self,
+        positions: Sequence[Position],
+        moves: Mapping[int, Position],
+        tombstones: Sequence[tuple[int, int]],
+        count: int,
+    ) -> str:
+        ends = (
+            max(old, moves.get(at, old)).of(self._origin(at)) for at, old in enumerate(positions)
+        )
+        return bookmark_of(ends, tombstones, count)
 
     def _positions_of(self, head: Head) -> list[Position]:
         return [
@@ -336,8 +386,10 @@ class ChannelReplica(BaseReplica):
                 # A list of one partition may be followed by a stretch without messages.
                 last = step.messages[-1].position.after()
                 ends = step.moves if len(step.moves) > 1 else dict.fromkeys(step.moves, last)
+                after = [*self._positions], step.moves, self._tombstones, self._count + count
+                messages = MessageList.ending_at(step.messages, partial(self._bookmark_at, *after))
                 async with self._state_lock:
-                    await self._change_state(partial(self._apply, step.messages))
+                    await self._change_state(partial(self._apply, messages))
                 self._count += count
                 self._changed_at.update(ends)
                 if every is not None and self._count - self._saved_count >= every:
@@ -345,7 +397,7 @@ class ChannelReplica(BaseReplica):
             reader.finish(step)
             self._wake()
 
-    async def _apply(self, messages: list[Message]) -> None:
+    async def _apply(self, messages: MessageList) -> None:
         # The function may change its list.
         first, count = messages[0], len(messages)
         try:

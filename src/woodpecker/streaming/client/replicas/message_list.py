@@ -1,0 +1,60 @@
+"""The list of messages that a replica gives to ``apply``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Self
+
+from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.core.bookmarks import bookmark_of
+from woodpecker.streaming.core.values import Position
+
+
+class MessageList(list[Message]):
+    """The list of messages that a replica gives to ``apply``. A unit test can also create one."""
+
+    __slots__ = ("_bookmark",)
+
+    def __init__(self, messages: Iterable[Message] = (), bookmark: str | None = None) -> None:
+        """Create a list for a test of your ``apply``.
+
+        Args:
+            messages: The messages in it.
+            bookmark: By default, the bookmark is directly after the messages that have positions.
+        """
+        super().__init__(messages)
+        self._bookmark: str | Callable[[], str] | None = bookmark
+
+    @classmethod
+    def ending_at(cls, messages: Iterable[Message], bookmark: Callable[[], str]) -> Self:
+        """Internal: return a list whose bookmark is computed only if somebody asks for it."""
+        made = cls(messages)
+        made._bookmark = bookmark
+        return made
+
+    @property
+    def bookmark(self) -> str:
+        """The bookmark of your state once this whole list is applied.
+
+        Store it in the same transaction as the changes, and pass it as ``resume`` after a restart.
+        """
+        if self._bookmark is None:
+            return _after(self)
+        if not isinstance(self._bookmark, str):
+            self._bookmark = self._bookmark()
+        return self._bookmark
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return MessageList, (list(self), None if self._bookmark is None else self.bookmark)
+
+
+def _after(messages: Iterable[Message]) -> str:
+    ends: dict[int, Position] = {}
+    for message in messages:
+        try:
+            end = message.position.after()
+        except InvalidRequest:
+            continue
+        ends[end.partition or 0] = max(end, ends.get(end.partition or 0, end))
+    return bookmark_of(ends.values() or [Position(0)])
