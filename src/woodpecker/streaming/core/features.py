@@ -58,6 +58,8 @@ GROWTH_CUTS = 11
 IDS_IN_LETTERS = 11
 # An older member would take access away without noting that [C1012].
 ACCESS_NOTES = 11
+# An older leader would not know a replica's hold, nor an older coordinator its snapshots.
+REPLICAS = 11
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:
