@@ -8,7 +8,7 @@ from reprlib import repr as brief
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, overload
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.codec.broadcast_origin import has_origin, origin_in
+from woodpecker.streaming.codec.broadcast_origin import has_origin, origin_in, with_origin
 from woodpecker.streaming.core.broadcast_origin import BroadcastOrigin
 from woodpecker.streaming.core.message_ids import message_id
 from woodpecker.streaming.core.values import (
@@ -162,6 +162,34 @@ class Message:
         if not key:
             raise InvalidRequest(f"a tombstone needs a key, not {key!r}")
         return cls(b"", key=key, properties=((TOMBSTONE, b""),))
+
+    def as_received(self, position: Position, *, partition: int = 0, barrier: bool = False) -> Self:
+        """Return a copy that looks as if it had been read from a channel, for a unit test.
+
+        Args:
+            position: Its position, such as ``Position(7)``.
+            partition: The number of its partition.
+            barrier: Whether it is a barrier. Only ``StreamingClient.broadcast`` sends a real one.
+        Raises:
+            InvalidRequest: An argument is invalid.
+        """
+        if not isinstance(position, Position) or min(position.seq, position.index) < 0:
+            raise InvalidRequest(f"position={brief(position)}: give one such as Position(7)")
+        if type(partition) is not int or partition < 0:
+            raise InvalidRequest(f"partition={brief(partition)}: give a number, 0 or more")
+        if barrier and self.key is not None:
+            raise InvalidRequest("barrier=True: a barrier goes to all partitions, and has no key")
+        made = self.__class__(self.payload, key=self.key, properties=self.pairs, type=self.type)
+        made._place_at(position, partition, is_barrier=barrier)  # noqa: SLF001  its own class
+        return made
+
+    def _place_at(self, position: Position, partition: int, *, is_barrier: bool) -> None:
+        self._seq, self._index, self.tick = position.seq, position.index, position.tick
+        self._low, self._term, self._offset_shift = position.low, position.term, 0
+        self._origin, self._partition = PartitionId(0, partition, 1), partition
+        if is_barrier:
+            origin = BroadcastOrigin(id=self._seq + 1, is_barrier=True, partitions=(partition,))
+            self._properties = with_origin(self._properties, origin, self._seq + self._index)
 
     @property
     def is_tombstone(self) -> bool:

@@ -83,7 +83,15 @@ class Partitions:
         if not 1 <= count <= MOST_PARTITIONS:
             text = f"{count} partitions: give 1 to {MOST_PARTITIONS}"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
-        check_name(partition_name(topic, count - 1), "channel")
+        last = partition_name(topic, count - 1)
+        if len(topic) <= MAX_NAME_CHARS < len(last):
+            text = (
+                f"channel name of {len(topic)} characters: with {count} partitions, at most "
+                f"{MAX_NAME_CHARS - len(last) + len(topic)} are allowed, because the last one's "
+                f"name ends in {last.removeprefix(topic)!r}"
+            )
+            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+        check_name(last, "channel")
         wanted = dict.fromkeys(partition_name(topic, index) for index in range(1, count))
         is_few = count <= LOADED_AT_ONCE
         for record in _existing(await self._load(wanted)) if is_few else await self._named(topic):

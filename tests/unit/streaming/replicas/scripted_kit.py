@@ -140,21 +140,24 @@ class Channel(Layout):
             self._following.result()
         return [text for one in self.lists for text in one]
 
+    @property
+    def has_ended(self):
+        return self._following.done()
+
     async def _follow(self):
-        while True:
-            step = await self.reader.next()
+        while (step := await self.reader.next()) is not None:
             self.reader.finish(step)
             if step.messages:
                 self.lists.append([one.payload.decode() for one in step.messages])
                 self.places_after.append([*self.reader.positions])
 
     @asynccontextmanager
-    async def followed(self, skipped=()):
+    async def followed(self, skipped=(), until=None):
         async def is_finished(_, number):
             return await self._ask(number not in self.unfinished)
 
         self.reader = ordered_reader.OrderedReader(
-            self.env, self, self, [], self.created_ticks, [], self.points, skipped
+            self.env, self, self, [], self.created_ticks, [], self.points, skipped, until=until
         )
         self._following = asyncio.ensure_future(self._follow())
         try:

@@ -12,7 +12,7 @@ from woodpecker.streaming.client.connection.receiving_lane import ReceivingLane
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, share_of
 from woodpecker.streaming.core.access.quotas import QUOTA
-from woodpecker.streaming.core.refusals import Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import (
     AskProgress,
     Close,
@@ -167,6 +167,9 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
         # After a reconnect, the quota may still count this consumer's previous subscription.
         is_back = refusal.reason == QUOTA and consumer.next is not None
         if refusal.kind not in HANDLED and not is_back:
-            consumer.end(as_error(refusal, "consuming"))
+            # The leader no longer knows the name of a deleted channel.
+            is_gone = refusal.kind is ErrorCode.GONE and consumer.channel
+            what = f"consuming {consumer.channel!r}" if is_gone else "consuming"
+            consumer.end(as_error(refusal, what))
             return
         self._pause(consumer, refusal, entry)

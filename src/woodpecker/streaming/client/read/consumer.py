@@ -101,6 +101,7 @@ class Consumer:
 
     def __init__(self, number: int, asked: Asked, window_bytes: int) -> None:
         self.number = number
+        self.channel = asked.channel
         self.window_bytes = window_bytes
         self.next: Position | None = None
         self.tail: Position | None = None

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from traceback import walk_tb
 from typing import Any, Self
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.bookmarks import bookmark_of
 from woodpecker.streaming.core.values import Position
+
+MOST_NAMED = 5  # messages in an error
 
 
 class MessageList(list[Message]):
@@ -47,6 +50,27 @@ class MessageList(list[Message]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return MessageList, (list(self), None if self._bookmark is None else self.bookmark)
+
+
+def describe_list(given: Sequence[Message], error: BaseException) -> str:
+    """Name the messages of a list whose ``apply`` has raised, and those that it was looking at."""
+    first, last = given[0].position, given[-1].position
+    text = (
+        f"a list of {len(given)} in partition {first.partition} at position {first.to_string()}, "
+        f"which ends with the message at {last.to_string()}"
+    )
+    if len(given) <= MOST_NAMED:
+        text += f": {', '.join(map(repr, given))}"
+    own = {id(message) for message in given}
+    held = {
+        name: value
+        for frame, _ in list(walk_tb(error.__traceback__))[1:]
+        for name, value in frame.f_locals.items()
+        if id(value) in own
+    }
+    for name, message in list(held.items())[:MOST_NAMED]:
+        text += f". Its variable {name!r} held {message!r}, position {message.position.to_string()}"
+    return text
 
 
 def _after(messages: Iterable[Message]) -> str:

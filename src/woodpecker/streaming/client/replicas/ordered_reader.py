@@ -19,12 +19,12 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.messages import Message, tell_partition
 from woodpecker.streaming.client.read.bounds import start_at, stop_at
-from woodpecker.streaming.client.read.consumer import Asked
+from woodpecker.streaming.client.read.consumer import Asked, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.wakeup import Turns
-from woodpecker.streaming.core.channels.growth import count_at
+from woodpecker.streaming.core.channels.growth import Cuts, count_at
 from woodpecker.streaming.core.read import replica_order
-from woodpecker.streaming.core.read.replica_order import Barrier, Front, Fronts, rank
+from woodpecker.streaming.core.read.replica_order import Barrier, End, Front, Fronts, rank
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Stop
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ReadPoint
@@ -88,10 +88,14 @@ class _Partition:
         heard_tick: no message at or below it is still to be taken from the consumer.
         confirmed: the end of what had arrived when the coordinator was last asked [C881].
         wanted: the furthest position that anybody waits for.
+        has_ended: nothing more is to be taken from the consumer, because of ``until``.
     """
 
-    def __init__(self, info: ChannelInfo, deliveries: Deliveries, *, stops_at_cut: bool) -> None:
-        self.is_cut = False
+    def __init__(
+        self, info: ChannelInfo, deliveries: Deliveries, until: End | None, *, stops_at_cut: bool
+    ) -> None:
+        self.is_cut = self.has_ended = False
+        self._until = until
         self._stops_at_cut = stops_at_cut
         self.info = info
         self.deliveries = deliveries
@@ -100,16 +104,19 @@ class _Partition:
         self.keys: set[bytes | None] | None = None
         self.end: Position | None = None
         self.heard_tick = -1
-        self.confirmed = self.wanted = NOWHERE
+        self.confirmed = NOWHERE
+        self.wanted = NOWHERE if until is None else until.position
         self.hurried_at: Position | None = None
 
     def fill(self) -> None:
         """Take the batches that have arrived."""
         messages: list[Message] = []
         size_bytes, self.batch_ticks = 0, []
-        while len(messages) < LIST_MESSAGES and size_bytes < LIST_BYTES:
+        while len(messages) < LIST_MESSAGES and size_bytes < LIST_BYTES and not self.has_ended:
             if (delivery := self.deliveries.poll()) is None:
                 break
+            if self._until is not None:
+                delivery = self._before_end(delivery)
             count = count_at(self.deliveries.consumer.cuts, delivery.position.seq)
             if count and self._stops_at_cut:
                 self.is_cut = True
@@ -127,6 +134,24 @@ class _Partition:
         self.messages = messages
         keys = {message.key for message in messages}
         self.keys = None if None in keys else keys
+
+    def _before_end(self, delivery: Delivery) -> Delivery:
+        """Return what lies before the end, and note whether that is all [C1181]."""
+        assert self._until is not None
+        self.has_ended = delivery.position >= self._until.position
+        batch = delivery.messages
+        if not batch or batch[0].is_ephemeral:
+            return delivery._replace(position=min(self._until.position, delivery.position))
+        count = replica_order.count_before([message.position for message in batch], self._until)
+        if count == len(batch):
+            return delivery
+        self.has_ended = True
+        return delivery._replace(messages=batch[:count], position=batch[count].position)
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether it has ended, and all that was taken has been handed out."""
+        return self.has_ended and self.end is None
 
     @property
     def is_unconfirmed(self) -> bool:
@@ -160,6 +185,7 @@ class OrderedReader:
         read_points: returns one for each partition, taken after the call has begun.
         skipped: the ids of the barriers to leave out.
         accepts_growth: whether a reader of one partition goes on beyond a cut [C967].
+        until: where to end in the first partitions. Nothing is then read of any others.
     """
 
     def __init__(
@@ -174,7 +200,9 @@ class OrderedReader:
         skipped: Collection[int],
         *,
         accepts_growth: bool = False,
+        until: Sequence[End] | None = None,
     ) -> None:
+        self._until = until
         self._stops_at_cut = not (layout.is_whole or accepts_growth)
         self.positions = list(positions)
         self._env = env
@@ -197,8 +225,11 @@ class OrderedReader:
         self._open_added()
         layout.followers[self] = OrderedReader._on_growth
 
-    async def next(self) -> Step:
-        """Wait for the next step. Raises: what has ended a partition; Corrupt [C854]."""
+    async def next(self) -> Step | None:
+        """Wait for the next step, or return None if there is none before ``until``.
+
+        Raises: what has ended a partition; Corrupt [C854].
+        """
         ready = self._turns.ready
         while self._error is None:
             if len(self._parts) < len(self._layout.partitions):
@@ -213,6 +244,10 @@ class OrderedReader:
                 del ready[number]
             if (step := self._take_in_order()) is not None:
                 return step
+            if self._until is not None:
+                ended = {number for number, part in enumerate(self._parts) if part.is_finished}
+                if replica_order.is_at_end(len(self._parts), ended, self._stopped):
+                    return None
             self._hurry()
             await self._turns.wait()
         raise self._error
@@ -239,6 +274,10 @@ class OrderedReader:
         origin = self._parts[number].deliveries.consumer.origin
         return origin.created_tick if origin else 0
 
+    def cuts(self) -> list[Cuts]:
+        """Return those of each partition, as far as its leader has told them."""
+        return [part.deliveries.consumer.cuts for part in self._parts]
+
     async def close(self) -> None:
         """Stop reading."""
         self._layout.followers.pop(self, None)
@@ -248,7 +287,7 @@ class OrderedReader:
 
     def _take(self, number: int) -> Step | None:
         part, position = self._parts[number], self.positions[number]
-        if number in self._stopped:
+        if number in self._stopped or part.is_finished:
             return None
         if part.end is None and not part.is_cut:
             part.fill()
@@ -316,7 +355,11 @@ class OrderedReader:
                 needs_tombstones_from=self._tombstones.get(number, NOWHERE),
             )
             deliveries.consumer.on_change = partial(self._turns.wake, number)
-            self._parts.append(_Partition(info, deliveries, stops_at_cut=self._stops_at_cut))
+            until = self._until
+            end = None if until is None else until[number] if number < len(until) else End(NOWHERE)
+            part = _Partition(info, deliveries, end, stops_at_cut=self._stops_at_cut)
+            part.has_ended = end is not None and self.positions[number] >= end.position
+            self._parts.append(part)
             self._note_front(number)
 
     async def _confirm(self) -> None:
@@ -338,7 +381,9 @@ class OrderedReader:
 
     def _note_front(self, number: int) -> None:
         if self._merges:
-            self._fronts.put(number, None if number in self._stopped else self._parts[number].front)
+            part = self._parts[number]
+            counts = number not in self._stopped and not (part.has_ended and not part.messages)
+            self._fronts.put(number, part.front if counts else None)
 
     def _take_in_order(self) -> Step | None:
         if not self._merges or (turn := self._fronts.next_in_order()) is None:
@@ -364,7 +409,7 @@ class OrderedReader:
         while late := [
             partition
             for partition in self._parts
-            if partition.heard_tick < tick and not partition.messages
+            if partition.heard_tick < tick and not (partition.messages or partition.has_ended)
         ]:
             for part in late:
                 part.deliveries.ask_progress()

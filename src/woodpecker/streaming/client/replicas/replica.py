@@ -29,8 +29,9 @@ from woodpecker.streaming.client.connection.failures import without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout, origin_of
+from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.read.catching_up import may_be_cut_off
-from woodpecker.streaming.client.replicas.message_list import MessageList
+from woodpecker.streaming.client.replicas.message_list import MessageList, describe_list
 from woodpecker.streaming.client.replicas.ordered_reader import NOWHERE, OrderedReader
 from woodpecker.streaming.client.replicas.snapshots import (
     ChannelCheck,
@@ -382,6 +383,7 @@ class ChannelReplica(BaseReplica):
                 step = await reader.next()
             except OutOfRange as gap:
                 return gap
+            assert step is not None
             if count := len(step.messages):
                 # A list of one partition may be followed by a stretch without messages.
                 last = step.messages[-1].position.after()
@@ -389,7 +391,7 @@ class ChannelReplica(BaseReplica):
                 after = [*self._positions], step.moves, self._tombstones, self._count + count
                 messages = MessageList.ending_at(step.messages, partial(self._bookmark_at, *after))
                 async with self._state_lock:
-                    await self._change_state(partial(self._apply, messages))
+                    await self._change_state(partial(self._apply, messages, step.messages))
                 self._count += count
                 self._changed_at.update(ends)
                 if every is not None and self._count - self._saved_count >= every:
@@ -397,16 +399,12 @@ class ChannelReplica(BaseReplica):
             reader.finish(step)
             self._wake()
 
-    async def _apply(self, messages: MessageList) -> None:
-        # The function may change its list.
-        first, count = messages[0], len(messages)
+    async def _apply(self, messages: MessageList, given: list[Message]) -> None:
+        """Call ``apply``, which may change its list, but not ``given``."""
         try:
             await self._functions.apply_all((messages,))
         except Exception as error:
-            error.add_note(
-                f"{self!r} was applying a list of {count}, which begins in partition "
-                f"{first.position.partition} at position {first.position.to_string()}"
-            )
+            error.add_note(f"{self!r} was applying {describe_list(given, error)}")
             raise
 
     async def _stop_reading(self) -> None:

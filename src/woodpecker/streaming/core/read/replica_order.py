@@ -11,19 +11,26 @@
 - A partition that waits is not read, so its credit bounds what piles up for it.
 - [C881] A message is applied only after the coordinator was asked for added partitions, by a request
   that was sent after it had been written.
+- [C1181] A replica that ends in the past applies a batch, a transaction or a barrier wholly or not at
+  all. If any copy of a barrier lies beyond the end, its other partitions end before it.
+- [C1182] A bookmark passes a cut without a message only once all partitions have passed it. Otherwise
+  it would be current in a key's new partition, and lack that key's last writes in its old one.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from operator import attrgetter
 from typing import NamedTuple
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.channels.growth import Cuts, count_at
 from woodpecker.streaming.core.values import Position
 
 TICK_BITS = 64
+_SEQ = attrgetter("seq")
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +97,49 @@ def passed_without(
         if number >= len(points)
         or (number < len(positions) and positions[number] >= points[number])
     ]
+
+
+class End(NamedTuple):
+    """A partition ends below a position, or else before the first batch at or after a tick."""
+
+    position: Position
+    tick: int = 1 << TICK_BITS
+
+
+def count_before(batch: Sequence[Position], end: End) -> int:
+    """Return how many messages of a batch are to be applied, given their positions [C1181]."""
+    if batch[0].tick >= end.tick or batch[0] >= end.position:
+        return 0
+    # All messages of a transaction have one seq.
+    return bisect_right(batch, batch[bisect_left(batch, end.position) - 1].seq, key=_SEQ)
+
+
+def is_at_end(count: int, ended: AbstractSet[int], stopped: Stopped) -> bool:
+    """Whether each of ``count`` partitions has ended, or waits for one that has [C1181]."""
+    if len(ended) + len(stopped) < count:
+        return False
+    one_of_each = {barrier.id: number for number, barrier in stopped.items()}
+    return not any(ended.isdisjoint(awaited(number, stopped)) for number in one_of_each.values())
+
+
+def held_at_cuts(
+    positions: Sequence[Position], applied: Sequence[Position], cuts: Sequence[Cuts]
+) -> list[Position]:
+    """Return the positions for a bookmark or a snapshot [C1182].
+
+    Args:
+        applied: where the last applied message of each partition ends.
+    """
+    counts = [count_at(own, at.seq) for own, at in zip(cuts, positions, strict=False)]
+    least, held = min([*counts, len(positions)]), list(positions)
+    for number, count in enumerate(counts):
+        if count > least:
+            seq = next(cut.seq for cut in cuts[number] if cut.count > least)
+            at = positions[number]
+            held[number] = max(
+                applied[number], Position(seq, 0, at.tick, min(at.low, seq), at.term)
+            )
+    return held
 
 
 def has_grown(first_partitions: int, created_ticks: Sequence[int]) -> bool:

@@ -242,8 +242,8 @@ def gone(vcid: int) -> Refusal:
     """
     return Refusal(
         kind=ErrorCode.GONE,
-        message=f"channel {vcid} was deleted, and its name with it, or you have no permission for it; "
-        "check your grants, or make a new one with create_channel()",
+        message=f"the channel (id {vcid}) was deleted, and its name with it, or you have no "
+        "permission for it; check your grants, or make a new one with create_channel()",
     )
 
 

@@ -430,7 +430,7 @@ class ServedConsumer:
             position = self._reader.assembly.next
             self.end(frames.ConsumerEnded(consumer=self.number, position=position))
         elif self._reader.assembly.is_gone:
-            text = f"channel {self.vcid} was deleted; all that was in it has been delivered"
+            text = "the channel was deleted; all that was in it has been delivered"
             self.refuse(Refusal(kind=ErrorCode.GONE, message=text))
 
     def _is_past(self, position: Position, tick: int) -> bool:
