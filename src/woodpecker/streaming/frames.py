@@ -157,10 +157,14 @@ class BatchRefused:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Credit:
-    """Either side: this many bytes more may be outstanding; ``consumer`` on Consume streams."""
+    """Either side: this many bytes more may be outstanding; ``consumer`` on Consume streams.
+
+    ``window_bytes``: unless 0, it replaces that consumer's ``Subscribe.credit_bytes``.
+    """
 
     size_bytes: int
     consumer: int = 0
+    window_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -247,7 +251,9 @@ class Unsubscribe:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AskProgress:
-    """Client: send ``Progress`` now, for the whole stream."""
+    """Client: send ``Progress`` now, for these consumers, or else for the whole stream."""
+
+    consumers: Sequence[int] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

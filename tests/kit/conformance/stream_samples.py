@@ -183,6 +183,8 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
     frames.Credit(size_bytes=7, consumer=2),
     frames.Unsubscribe(consumer=2),
     frames.AskProgress(),
+    frames.AskProgress(consumers=(2, 5)),
+    frames.Credit(size_bytes=0, consumer=2, window_bytes=1 << 20),
     frames.Close(),
 )
 CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (

@@ -164,12 +164,14 @@ class BatchRefused(_message.Message):
     def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., refusal: _Optional[_Union[_values_pb2.Refusal, _Mapping]] = ...) -> None: ...
 
 class Credit(_message.Message):
-    __slots__ = ("size_bytes", "consumer")
+    __slots__ = ("size_bytes", "consumer", "window_bytes")
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    WINDOW_BYTES_FIELD_NUMBER: _ClassVar[int]
     size_bytes: int
     consumer: int
-    def __init__(self, size_bytes: _Optional[int] = ..., consumer: _Optional[int] = ...) -> None: ...
+    window_bytes: int
+    def __init__(self, size_bytes: _Optional[int] = ..., consumer: _Optional[int] = ..., window_bytes: _Optional[int] = ...) -> None: ...
 
 class Rate(_message.Message):
     __slots__ = ("rate_bytes_s",)
@@ -294,8 +296,10 @@ class Unsubscribe(_message.Message):
     def __init__(self, consumer: _Optional[int] = ...) -> None: ...
 
 class AskProgress(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("consumers",)
+    CONSUMERS_FIELD_NUMBER: _ClassVar[int]
+    consumers: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, consumers: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Started(_message.Message):
     __slots__ = ("consumer", "position", "tail", "may_have_gap", "marks_ends", "created_tick", "cuts")

@@ -15,7 +15,7 @@ from woodpecker.errors import Closed, InvalidRequest, NotFound, OutOfRange, Unav
 from woodpecker.streaming import Message, Position, StreamingClient, Tick, TickSignal
 from woodpecker.streaming.client.messages import as_where
 from woodpecker.streaming.client.read.bounds import StartInput, StopInput, parse_start, parse_stop
-from woodpecker.streaming.client.read.consumer import share_of
+from woodpecker.streaming.client.read.windows import share_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm, Where
 from woodpecker.streaming.frames import Batch, Credit, Messages, Subscribe, Unsubscribe
@@ -214,7 +214,7 @@ async def test_a_slow_reader_holds_no_more_than_its_credit() -> None:
 
 def _held(reading: Any) -> int:
     consumer = reading._deliveries._parts[0].consumer
-    held: int = consumer._held_bytes
+    held: int = consumer.held_bytes
     assert held >= sum(len(m.payload) for d in consumer._queue for m in d.messages)
     return held
 

@@ -289,7 +289,7 @@ async def test_a_stopped_partition_keeps_no_more_than_its_credit():
             await replica.wait_for(await send(db.rows.partition(1), "other"))
             await asyncio.sleep(1)
             consumer = replica._reader._parts[0].deliveries.consumer
-            assert 0 < consumer._held_bytes <= consumer.window_bytes + 600_000 < 6_000_000
+            assert 0 < consumer.held_bytes <= consumer.window_bytes + 600_000 < 6_000_000
         await resume(db)
         await replica.catch_up()
         assert len(state.seen) == 26

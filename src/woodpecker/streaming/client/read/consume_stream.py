@@ -10,7 +10,8 @@ from woodpecker.streaming.client.connection.following import follow_owner, greet
 from woodpecker.streaming.client.connection.lane_group import LaneGroup
 from woodpecker.streaming.client.connection.receiving_lane import ReceivingLane
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.read.consumer import Asked, Consumer, share_of
+from woodpecker.streaming.client.read.consumer import Asked, Consumer
+from woodpecker.streaming.client.read.windows import Windows, share_of
 from woodpecker.streaming.core.access.quotas import QUOTA
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import (
@@ -23,7 +24,6 @@ from woodpecker.streaming.frames import (
     ConsumerEnded,
     ConsumerRefused,
     ConsumeUp,
-    Credit,
     Data,
     Grown,
     MapEntry,
@@ -45,33 +45,35 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
 
     def __init__(self, env: Environment, pchannel: str, group: LaneGroup[Self]) -> None:
         super().__init__(env, pchannel, group)
-        self._asks_progress = False
+        self._asking: dict[int, None] = {}  # the consumers that want to be told their progress
+        self._windows = Windows(env.settings.stream_credit_bytes)
 
     def open(self, asked: Asked, credit_bytes: int | None) -> Consumer:
         """Add a consumer to the lane that holds its partition."""
         number, lane = self._group.place(self._pchannel, asked.vcid)
-        consumer = Consumer(number, asked, lane.window_for(credit_bytes))
+        wanted_bytes = credit_bytes or self._env.settings.credit_bytes
+        consumer = Consumer(number, asked, lane.share_for(wanted_bytes), wanted_bytes)
         lane.carry(consumer)
         return consumer
 
-    def window_for(self, credit_bytes: int | None) -> int:
+    def share_for(self, wanted_bytes: int) -> int:
         """Return how much of the wanted credit one more consumer gets on this stream."""
-        settings = self._env.settings
         others = self._readers.values()
-        return share_of(
-            credit_bytes or settings.credit_bytes,
-            sum(other.window_bytes for other in others),
-            len(others),
-            settings.stream_credit_bytes,
-        )
+        granted_bytes = sum(other.share_bytes for other in others)
+        return share_of(wanted_bytes, granted_bytes, len(others), self._windows.shared_bytes)
 
-    def ask_progress(self, vcid: int) -> None:
-        """Ask the leader of a partition to report its progress at once."""
-        if (lane := self._group.holding(self._pchannel, vcid)) is self:
-            self._asks_progress = True
+    def ask_progress(self, consumer: Consumer) -> None:
+        """Ask the leader to report a consumer's progress at once."""
+        if consumer.number in self._readers:
+            self._asking[consumer.number] = None
             self._wakeup.wake()
-        else:
-            lane.ask_progress(vcid)
+        elif lane := self._group.carrier(consumer.number):
+            lane.ask_progress(consumer)
+
+    def _remove(self, reader: Consumer) -> None:
+        self._windows.take_back(reader)
+        self._asking.pop(reader.number, None)
+        super()._remove(reader)
 
     # --- the stream to the current leader ---
 
@@ -110,14 +112,16 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
             if consumer.is_over:
                 continue
             if consumer.is_on:
-                size_bytes = consumer.due_credit()
-                if size_bytes:
-                    return Credit(consumer=number, size_bytes=size_bytes), None
+                if consumer.has_used_up_window():
+                    changed = [*self._windows.on_used_up(consumer, now_ms), consumer]
+                    self._dirty |= dict.fromkeys(each.number for each in changed)
+                elif (credit := consumer.due_credit()) is not None:
+                    return credit, None
             elif number not in self._paused and consumer.has_room:
                 return consumer.subscribe(), None
-        if self._asks_progress:
-            self._asks_progress = False
-            return AskProgress(), None
+        if self._asking:
+            asking, self._asking = tuple(self._asking), {}
+            return AskProgress(consumers=asking if len(asking) < len(self._readers) else ()), None
         return None, min(self._paused.values()) - now_ms if self._paused else None
 
     def _take(self, frame: ConsumeDown, entry: MapEntry) -> None:

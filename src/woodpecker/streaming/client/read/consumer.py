@@ -19,6 +19,7 @@ from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
 from woodpecker.streaming.client.connection.failures import ForeignPosition
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
 from woodpecker.streaming.client.read.bounds import start_at, stop_at
+from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.codec.kafka_compression import is_installed
 from woodpecker.streaming.codec.kafka_records import RecordColumns, read_head
@@ -32,10 +33,9 @@ from woodpecker.streaming.core.values import (
     Stop,
     Where,
 )
-from woodpecker.streaming.frames import Data, Progress, Started, Subscribe
+from woodpecker.streaming.frames import Credit, Data, Progress, Started, Subscribe
 from woodpecker.streaming.unpacking import Unpacker, spread
 
-LEAST_CREDIT_BYTES = 4 << 10
 FRAME_BYTES = 256  # what a frame costs that does not say
 # These are far above the limits of a transaction. Only a compressed Kafka batch can exceed them.
 JOINED_MAX_MESSAGES, JOINED_MAX_BYTES = 500_000, 256 << 20
@@ -54,6 +54,7 @@ class Delivery(NamedTuple):
     frame: Data | None = None  # instead of messages, if frames were asked for
     records: RecordColumns | None = None  # the part of a packed frame that is handed over
     more: bool = False  # the batch continues in the next delivery
+    lent_bytes: int = 0  # its first parts, whose credit was given back early
 
 
 @dataclass(slots=True, kw_only=True)
@@ -74,15 +75,7 @@ class Asked:
     steps: bool = False  # with ``whole``: let other tasks run between the parts of a Kafka batch
     is_strict: bool = False  # with ``whole``: rather fail than hand out a part
     needs_tombstones_from: Position | None = None  # as in ``Subscribe``
-
-
-def share_of(wanted_bytes: int, granted_bytes: int, count: int, limit_bytes: int) -> int:
-    """Credit of one more consumer of a stream, of which ``count`` others have ``granted_bytes``.
-
-    The more there are, the smaller a part of what is left it takes; there is enough for a thousand of them.
-    """
-    left = max(0, limit_bytes - granted_bytes)
-    return max(LEAST_CREDIT_BYTES, min(wanted_bytes, left // (16 + count)))
+    joins: Joins | None = None  # with ``whole``: what the partitions of a reader share
 
 
 class Consumer:
@@ -97,12 +90,16 @@ class Consumer:
         is_on: subscribed on the present stream. has_started: and the owner has said where it begins.
         may_have_gap: messages from the tick at which it starts may have been removed.
         error: why it has ended. is_over: the end bound is reached, or there is an error.
+        window_bytes: its whole credit. That is ``share_bytes``, or with a loan up to ``wanted_bytes``.
+        blocked_part: the part of a large batch that the last ``take`` had no room for [C1220].
     """
 
-    def __init__(self, number: int, asked: Asked, window_bytes: int) -> None:
+    def __init__(self, number: int, asked: Asked, share_bytes: int, wanted_bytes: int = 0) -> None:
         self.number = number
         self.channel = asked.channel
-        self.window_bytes = window_bytes
+        self.window_bytes = self.share_bytes = share_bytes
+        self.wanted_bytes = wanted_bytes
+        self.blocked_part: Delivery | None = None
         self.next: Position | None = None
         self.tail: Position | None = None
         self.first: Position | None = None
@@ -126,10 +123,13 @@ class Consumer:
         # The parts that were taken from the queue, of a batch whose last part is still to come.
         self._joined: list[Message] = []
         self._joined_bytes = 0
+        self._is_in_joins = False  # it has asked for room for that batch
         self._part_end: Position | None = None  # after the newest part, while more are to arrive
         self._visit = 0
-        self._held_bytes = 0  # came and is not done with
+        self.held_bytes = 0  # came and is not done with
         self._due_bytes = 0  # done with, and not given back as credit
+        self._used_bytes = 0  # done with, since it last used up a window
+        self._told_bytes = share_bytes  # the window that the leader knows
 
     # --- the stream ---
 
@@ -138,7 +138,7 @@ class Consumer:
         self.is_on, self.has_started = True, False
         asked = self._asked
         self._visit += 1
-        self._due_bytes = 0
+        self._due_bytes, self._told_bytes = 0, self.window_bytes
         return Subscribe(
             consumer=self.number,
             vcid=asked.vcid,
@@ -201,7 +201,7 @@ class Consumer:
         self._part_end = position if more else None
         if position is not None and not more:
             self._receive_to(position)
-        self._held_bytes += cost_bytes
+        self.held_bytes += cost_bytes
         reached = self._part_end or self.next or Position(0)
         self._queue.append(Delivery(messages, reached, None, cost_bytes, self._visit, more=more))
         self.on_change()
@@ -217,7 +217,7 @@ class Consumer:
                 is_stored = frame.ticks[0] >= self._from_tick
                 self._from_tick = 0 if is_stored else self._from_tick
         cost_bytes = frame.cost_bytes or FRAME_BYTES + sum(map(len, payloads))
-        self._held_bytes += cost_bytes
+        self.held_bytes += cost_bytes
         reached, kept = self.next or Position(0), frame if is_stored else None
         self._queue.append(Delivery([], reached, None, cost_bytes, self._visit, kept))
         self.on_change()
@@ -260,12 +260,13 @@ class Consumer:
         self.is_on = False
         if self._part_end is None:
             return
-        self._part_end = None
+        self._part_end = self.blocked_part = None
         while self._queue and self._queue[-1].more:
-            self._held_bytes -= self._queue.pop().cost_bytes
+            self.held_bytes -= self._queue.pop().cost_bytes
         # Otherwise the joined parts belong to an earlier batch, whose end is in the queue.
         if not self._queue:
             self._joined, self._joined_bytes = [], 0
+            self.release_joined()
 
     def end(self, error: WoodpeckerError | None) -> None:
         """Nothing more will come."""
@@ -281,8 +282,10 @@ class Consumer:
 
     def take(self) -> Delivery | None:
         """The next delivery, if one is ready. Otherwise ``on_change`` says when to ask again."""
-        while (part := self._take_part()) is not None:
-            if not (part.more or self._joined):
+        is_arriving = self._part_end is not None and all(part.more for part in self._queue)
+        self.blocked_part, kept_bytes = None, 0
+        while (not is_arriving or self._has_room_to_join()) and (part := self._take_part()):
+            if not (part.more or self._joined or kept_bytes or self._is_in_joins):
                 return part
             self._joined += part.messages
             if part.more:
@@ -291,14 +294,58 @@ class Consumer:
                     len(self._joined) <= JOINED_MAX_MESSAGES
                     and self._joined_bytes <= JOINED_MAX_BYTES
                 ):
-                    # The rest cannot arrive without this credit.
-                    self.give_back(part)
+                    if is_arriving:  # the rest cannot arrive without this credit
+                        self.give_back(part)
+                    else:
+                        kept_bytes += part.cost_bytes
                     continue
                 if not self._may_cut(part.position):
                     return None
             messages, self._joined, self._joined_bytes = self._joined, [], 0
-            return part._replace(messages=messages)
+            cost_bytes, lent_bytes = part.cost_bytes + kept_bytes, self._end_join()
+            return part._replace(messages=messages, cost_bytes=cost_bytes, lent_bytes=lent_bytes)
         return None
+
+    def _has_room_to_join(self) -> bool:
+        if (joins := self._asked.joins) is None or not self._queue:
+            return True
+        self._is_in_joins = True
+        # One that has failed must get to its error.
+        if not (self.is_over or joins.lend(self, self._queue[0].cost_bytes)):
+            self.blocked_part = self._queue[0]
+        return self.blocked_part is None
+
+    def _end_join(self) -> int:
+        """Return what a batch that is now complete holds beyond the credit."""
+        if (joins := self._asked.joins) is None or not self._is_in_joins:
+            return 0
+        self._is_in_joins = False
+        joins.stop_waiting(self)
+        if not (lent_bytes := joins.lent_to(self)):
+            joins.release(self)
+        return lent_bytes
+
+    def ask_to_join(self) -> bool:
+        """Ask for a turn if it has a ``blocked_part``, and return whether ``take`` can go on now."""
+        joins, part = self._asked.joins, self.blocked_part
+        return joins is not None and part is not None and joins.ask(self, part.cost_bytes)
+
+    def step_aside(self) -> None:
+        """Pass on its turn, because its reader does not read it for now."""
+        if self._asked.joins is not None:
+            self._asked.joins.step_aside(self)
+
+    def release_joined(self) -> None:
+        """Give up its turn, and the room that its last batch took beyond the credit."""
+        if self._asked.joins is not None:
+            self._asked.joins.release(self)
+
+    @property
+    def first_blocked(self) -> Message | None:
+        """The first message of the batch that has the ``blocked_part``."""
+        if self.blocked_part is None:
+            return None
+        return next(iter(self._joined or self.blocked_part.messages), None)
 
     def _may_cut(self, position: Position) -> bool:
         """Prepare to hand out a part of a batch that is too large to join, or else end."""
@@ -358,25 +405,39 @@ class Consumer:
 
     def give_back(self, delivery: Delivery) -> None:
         """It is done with."""
-        self._held_bytes -= delivery.cost_bytes
+        self.held_bytes -= delivery.cost_bytes
         if delivery.visit == self._visit:  # else its credit went with its stream
             self._due_bytes += delivery.cost_bytes
+        self._used_bytes += delivery.cost_bytes
+        if delivery.lent_bytes:
+            self.release_joined()
+
+    def has_used_up_window(self) -> bool:
+        """Whether it wants more than its share, and has used a whole window since it last said so."""
+        if self._used_bytes < self.window_bytes or self.wanted_bytes <= self.share_bytes:
+            return False
+        self._used_bytes = 0
+        return True
 
     @property
     def has_room(self) -> bool:
         """Whether to subscribe again: a new stream brings a whole window, beside what is still here."""
-        return self._held_bytes <= self.window_bytes // 2
+        return self.held_bytes <= self.window_bytes // 2
 
-    def due_credit(self) -> int:
-        """Bytes to grant now, or 0: little by little would be a frame for each message.
+    def due_credit(self) -> Credit | None:
+        """The frame to send now, if any: little by little would be a frame for each message.
 
         When nothing waits here all is given back: a message larger than what is left comes only then.
         """
-        due = self._due_bytes
-        if due and (not self._queue or due >= self.window_bytes // 4):
-            self._due_bytes = 0
-            return due
-        return 0
+        due, window_bytes = self._due_bytes, self.window_bytes
+        is_resized = window_bytes != self._told_bytes
+        is_waiting = not self._queue or self.blocked_part is not None
+        if not (is_resized or (due and (is_waiting or due >= window_bytes // 4))):
+            return None
+        self._due_bytes, self._told_bytes = 0, window_bytes
+        return Credit(
+            consumer=self.number, size_bytes=due, window_bytes=window_bytes if is_resized else 0
+        )
 
 
 def _position_in(frame: Data, index: int) -> Position:

@@ -22,6 +22,7 @@ from woodpecker.streaming.client.read.catching_up import Reached, catch_up, may_
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
 from woodpecker.streaming.client.read.growth_gate import GrowthGate
+from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.values import (
     ANYTHING,
@@ -37,6 +38,8 @@ from woodpecker.streaming.core.values import (
 Item = TypeVar("Item", bound=Message | TickSignal)
 
 EARLIEST = Start(form=StartForm.EARLIEST)
+# Larger deliveries are freed when the program drops them, instead of at their partition's next turn.
+KEPT_BYTES = 64 << 10
 
 
 class Deliveries:
@@ -83,6 +86,8 @@ class Deliveries:
             consumer.give_back(self._given)
             self._lane.wake(consumer)
         delivery = self._given = consumer.take()
+        if delivery is not None and delivery.cost_bytes + delivery.lent_bytes > KEPT_BYTES:
+            self._given = delivery._replace(messages=[])
         if delivery is None and consumer.is_joining:
             self._lane.wake(consumer)
         if delivery is None and consumer.is_exhausted:
@@ -93,7 +98,7 @@ class Deliveries:
 
     def ask_progress(self) -> None:
         """Ask the leader to say at once how far it has looked for this consumer's messages."""
-        self._lane.ask_progress(self._asked.vcid)
+        self._lane.ask_progress(self.consumer)
 
     async def catch_up(self, point: Position | None, timeout_s: float | None) -> None:
         """Refuse, because only the readers that ``Channel`` returns track their progress."""
@@ -110,6 +115,7 @@ class Deliveries:
             self._drop.detach()
         if self._consumer is not None:
             self._lane.leave(self._consumer)
+            self._consumer.release_joined()
             self._consumer.wakeup.wake()
             self._consumer.has_begun.set()
 
@@ -155,7 +161,7 @@ class ChannelDeliveries:
     ) -> None:
         self._lanes = lanes
         self._layout = layout
-        self._asked = asked
+        self._asked = replace(asked, joins=Joins())
         self._credit_bytes = credit_bytes
         self._stops = stops
         self._starts = starts or {}

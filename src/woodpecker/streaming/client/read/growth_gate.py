@@ -45,6 +45,7 @@ class GrowthGate:
         self._passed: dict[int, int] = {}  # the number of the last cut before each one's position
         self._tally = Counter[int]()  # of those numbers
         self._held: dict[int, Delivery] = {}
+        self._blocked: dict[int, None] = {}  # those that wait with the first parts of a batch
         self._awaited = 0  # the highest number of a cut at which anything has had to wait
         self._asked_at: dict[int, Position | None] = {}  # where each last asked for progress
 
@@ -60,14 +61,18 @@ class GrowthGate:
     def poll(self, number: int, part: Source) -> Delivery | None:
         """Do the same as ``part.poll``, but return None while the delivery must wait."""
         delivery = self._held.pop(number, None) or part.poll()
+        if delivery is None and (first := part.consumer.blocked_part) is not None:
+            if self._must_wait(part, self._reach(number, part, first.position)):
+                self._blocked[number] = None
+                return None
+            delivery = part.poll() if part.consumer.ask_to_join() else None
         if delivery is None:
             self._on_empty(number, part)
             return None
-        if count := self._reach(number, part, delivery.position):
-            known = len(self._passed) if self._follows else ALL
-            if delivery.messages and not growth.may_hand_out(count, min(self._tally), known):
-                self._hold(number, delivery, count)
-                return None
+        count = self._reach(number, part, delivery.position)
+        if count and delivery.messages and self._must_wait(part, count):
+            self._held[number] = delivery
+            return None
         return delivery
 
     def take_position(self, number: int, part: Source) -> Position | None:
@@ -92,16 +97,22 @@ class GrowthGate:
             self._tally[before] -= 1
             if not self._tally[before]:
                 del self._tally[before]
-                for held in self._held:
+                for held in (*self._held, *self._blocked):
                     self._turns.wake(held)
+                self._blocked.clear()
 
-    def _hold(self, number: int, delivery: Delivery, count: int) -> None:
-        self._held[number] = delivery
+    def _must_wait(self, part: Source, count: int) -> bool:
+        """Whether what lies beyond a cut must wait. If so, hurry the partitions that it waits for."""
+        known = len(self._passed) if self._follows else ALL
+        if growth.may_hand_out(count, min(self._tally), known):
+            return False
+        part.consumer.step_aside()
         if count > self._awaited:
             self._awaited = count
-            for other, part in self._parts.items():
-                if self._passed[other] < count:
-                    part.ask_progress()
+            for number, other in self._parts.items():
+                if self._passed[number] < count:
+                    other.ask_progress()
+        return True
 
     def _on_empty(self, number: int, part: Source) -> None:
         if part.consumer.is_exhausted:

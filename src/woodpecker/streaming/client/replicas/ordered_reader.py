@@ -21,6 +21,7 @@ from woodpecker.streaming.client.messages import Message, tell_partition
 from woodpecker.streaming.client.read.bounds import start_at, stop_at
 from woodpecker.streaming.client.read.consumer import Asked, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries
+from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.channels.growth import Cuts, count_at
 from woodpecker.streaming.core.read import replica_order
@@ -59,6 +60,7 @@ def open_partition(
     *,
     ticks: bool = False,
     needs_tombstones_from: Position | None = None,
+    joins: Joins | None = None,
 ) -> Deliveries:
     """Begin to read whole batches. From ``NOWHERE``, the caller must call ``check_beginning``."""
     # Unlike "earliest", a start at a tick reports whether messages were removed [C261].
@@ -67,7 +69,7 @@ def open_partition(
         vcid=info.vcid, channel=info.name, origin=origin_of(info),
         start=start, stop=stop, where=ANYTHING,
         ticks=ticks, whole=True, is_strict=True,
-        needs_tombstones_from=needs_tombstones_from,
+        needs_tombstones_from=needs_tombstones_from, joins=joins,
     )  # fmt: skip
     return Deliveries(lanes.consume(info.pchannel, has_end=stop != NO_STOP), asked, None)
 
@@ -108,13 +110,16 @@ class _Partition:
         self.wanted = NOWHERE if until is None else until.position
         self.hurried_at: Position | None = None
 
-    def fill(self) -> None:
+    def fill(self, *, merges: bool) -> None:
         """Take the batches that have arrived."""
         messages: list[Message] = []
         size_bytes, self.batch_ticks = 0, []
         while len(messages) < LIST_MESSAGES and size_bytes < LIST_BYTES and not self.has_ended:
             if (delivery := self.deliveries.poll()) is None:
-                break
+                # Those before a large batch may have a barrier, at which it would keep its turn.
+                if merges or messages or not self.deliveries.consumer.ask_to_join():
+                    break
+                continue
             if self._until is not None:
                 delivery = self._before_end(delivery)
             count = count_at(self.deliveries.consumer.cuts, delivery.position.seq)
@@ -128,8 +133,13 @@ class _Partition:
                 self.heard_tick = max(self.heard_tick, rank(count, batch[-1].tick))
             elif delivery.signal is not None:
                 self.heard_tick = max(self.heard_tick, rank(count, delivery.signal.tick))
-            size_bytes += delivery.cost_bytes
+            size_bytes += delivery.cost_bytes + delivery.lent_bytes
             self.end = delivery.position
+        if self.has_ended:
+            self.deliveries.consumer.step_aside()
+        if (first := self.deliveries.consumer.first_blocked) is not None:
+            count = count_at(self.deliveries.consumer.cuts, first.position.seq)
+            self.heard_tick = max(self.heard_tick, rank(count, first.tick) - 1)
         check_beginning(self.deliveries, self.info)
         self.messages = messages
         keys = {message.key for message in messages}
@@ -215,6 +225,7 @@ class OrderedReader:
         self._merges = replica_order.has_grown(layout.first.first_partitions, created_ticks)
         self._parts: list[_Partition] = []
         self._turns = Turns()
+        self._joins = Joins()
         self._stopped: dict[int, Barrier] = {}
         self._fronts = Fronts()  # empty unless it merges
         self._awaited_tick: int | None = None  # the merge waits to hear of all partitions up to it
@@ -249,7 +260,8 @@ class OrderedReader:
                 if replica_order.is_at_end(len(self._parts), ended, self._stopped):
                     return None
             self._hurry()
-            await self._turns.wait()
+            if not self._join_awaited():
+                await self._turns.wait()
         raise self._error
 
     def finish(self, step: Step) -> None:
@@ -290,7 +302,7 @@ class OrderedReader:
         if number in self._stopped or part.is_finished:
             return None
         if part.end is None and not part.is_cut:
-            part.fill()
+            part.fill(merges=self._merges)
             tell_partition(part.messages, number, self._layout.first_number)
             self._note_front(number)
         if part.end is None and part.is_cut:
@@ -353,6 +365,7 @@ class OrderedReader:
                 self.positions[number],
                 ticks=self._merges,
                 needs_tombstones_from=self._tombstones.get(number, NOWHERE),
+                joins=self._joins,
             )
             deliveries.consumer.on_change = partial(self._turns.wake, number)
             until = self._until
@@ -393,6 +406,15 @@ class OrderedReader:
             return None
         self._turns.wake(number)
         return self._step(number, part.count_below(below_tick))
+
+    def _join_awaited(self) -> bool:
+        """Let a large batch arrive if it is the next in the merge, and return whether one is [C1220]."""
+        if (number := self._fronts.awaited) is None:
+            return False
+        consumer = self._parts[number].deliveries.consumer
+        if consumer.blocked_part is not None:
+            self._joins.insist(consumer)
+        return consumer.blocked_part is not None
 
     def _hurry(self) -> None:
         """Ask for tick signals while the merge waits, because they come only five times a second."""

@@ -31,6 +31,7 @@ from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries, check_origin
 from woodpecker.streaming.client.read.growth_gate import GrowthGate
+from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import Turns, Wakeup
 from woodpecker.streaming.core.channels.growth import Cuts, count_at
 from woodpecker.streaming.core.channels.modes import is_restored
@@ -61,6 +62,7 @@ class Whole(NamedTuple):
 
     turns: Turns
     gate: GrowthGate
+    joins: Joins
     store_before: Callable[[int], Awaitable[None]]
 
 
@@ -161,6 +163,7 @@ class PartitionSubscription:
             origin=origin_of(self._info),
             whole=True,
             steps=True,
+            joins=self._whole.joins,
         )
         self._deliveries = Deliveries(self._lane, asked, None)
         self._deliveries.consumer.on_change = self._changed
@@ -192,6 +195,7 @@ class PartitionSubscription:
                 return []
             if messages := self._take(acks, delivery.messages, delivery.position):
                 return messages
+        deliveries.consumer.step_aside()
         if not self._is_full:
             self._is_full = True
             _log.warning(
@@ -267,7 +271,7 @@ class PartitionSubscription:
         if self._waiting and not acks.outstanding and done != self._asked_at:
             # Only the leader knows that nothing lies between the last message and the awaited position.
             self._asked_at = done
-            self._lane.ask_progress(self._info.vcid)
+            self._opened[1].ask_progress()
 
     # --- looking ---
 
@@ -293,7 +297,7 @@ class PartitionSubscription:
         self.check()
         if position < acks.done:
             return
-        self._lane.ask_progress(self._info.vcid)
+        deliveries.ask_progress()
         entry = (position, asyncio.get_running_loop().create_future())
         self._waiting.append(entry)
         try:

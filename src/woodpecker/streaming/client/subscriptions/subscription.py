@@ -27,6 +27,7 @@ from woodpecker.streaming.client.messages import Message, tell_partition
 from woodpecker.streaming.client.read.catching_up import catch_up
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.growth_gate import GrowthGate
+from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.subscriptions.partition import (
     EARLIEST,
     PartitionSubscription,
@@ -169,7 +170,7 @@ class Subscription:
 
     def _begin_parts(self) -> None:
         gate = GrowthGate(self._turns, follows=self._layout.is_whole)
-        self._whole = Whole(self._turns, gate, self._store_before)
+        self._whole = Whole(self._turns, gate, Joins(), self._store_before)
         self._parts: list[PartitionSubscription] = []
         self._add_parts()
 

@@ -232,6 +232,13 @@ class Fronts:
         """The tick up to which all partitions must be heard before any waiting message goes on."""
         return self._lasts[0][0] if self._lasts else None
 
+    @property
+    def awaited(self) -> int | None:
+        """The partition without waiting messages that all others wait for, if there is one."""
+        if self._silent and not (self._lasts and self._lasts[0] < self._silent[0]):
+            return self._silent[0][1]
+        return None
+
     def next_in_order(self) -> tuple[int, int] | None:
         """Apply ``next_in_order`` to the only fronts that can change its result."""
         if not self._lasts:

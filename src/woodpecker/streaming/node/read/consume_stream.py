@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterable
 from dataclasses import field, replace
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -121,8 +122,10 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
                     self._credit(frame)
                 case frames.Unsubscribe(consumer=number):
                     self._unsubscribe(number)
+                case frames.AskProgress(consumers=numbers) if numbers:
+                    self._tell(filter(None, map(self._states.get, dict.fromkeys(numbers))))
                 case frames.AskProgress():
-                    self._tell()
+                    self._tell_all()
                 case frames.Close():
                     break
         self._outbox.end(frames.Closed())
@@ -131,24 +134,31 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         state = self._states.get(frame.consumer)
         if state is None:
             return
+        if frame.window_bytes > 0:
+            self._credit_bytes -= state.wish.credit_bytes
+            state.wish = replace(state.wish, credit_bytes=self._grant(frame.window_bytes))
+            if state.consumer is not None:
+                state.consumer.resize(state.wish.credit_bytes)
         if state.consumer is None:
             state.credit += frame.size_bytes
         else:
             state.consumer.add_credit(frame.size_bytes)
+
+    def _grant(self, wanted_bytes: int) -> int:
+        """Take credit from what the stream has left. The node may send less than the client allows."""
+        left = self._leader.settings.stream_credit_bytes - self._credit_bytes
+        granted = min(wanted_bytes, max(left, LEAST_CREDIT_BYTES))
+        self._credit_bytes += granted
+        return granted
 
     def _subscribe(self, wish: frames.Subscribe) -> None:
         refusal = self._problem_of(wish)
         if refusal is not None:
             self._outbox.put(frames.ConsumerRefused(consumer=wish.consumer, refusal=refusal))
             return
-        # Cap the credit at what the stream has left. The node may always send less than the client
-        # allows.
-        left = self._leader.settings.stream_credit_bytes - self._credit_bytes
-        granted = min(wish.credit_bytes, max(left, LEAST_CREDIT_BYTES))
-        wish = replace(wish, credit_bytes=granted)
+        wish = replace(wish, credit_bytes=self._grant(wish.credit_bytes))
         counted = self._leader.context.quotas.joined(self._leader.sequencer.fold, wish.vcid)
         state = self._states[wish.consumer] = _ConsumerState(wish=wish, counted=counted)
-        self._credit_bytes += wish.credit_bytes
         self._leader.consumers += 1
         name = f"begin a consumer of {self._leader.name}"
         state.task = self._leader.runtime.spawn(self._begin(state), name)
@@ -208,7 +218,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
             return
         state.task = None
         consumer = state.consumer = ServedConsumer(
-            leader, self._outbox, wish, begin, self._ended,
+            leader, self._outbox, state.wish, begin, self._ended,
             program=self._program, takes_large_frames=self._takes_large_frames,
         )  # fmt: skip
         tail = leader.position
@@ -289,8 +299,10 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
                 self._check_stops(consumers)
             is_due = runtime.monotonic_ms() - self._told_ms >= PROGRESS_MS
             is_idle = self._is_idle()
-            if is_due or (is_idle and any(consumer.wants_ticks for consumer in consumers)):
-                self._tell()
+            if is_due:
+                self._tell_all()
+            elif is_idle:
+                self._tell(state for state in self._states.values() if state.wish.ticks)
 
     def _check_stops(self, consumers: list[ServedConsumer]) -> None:
         signal = self._leader.signal()
@@ -306,10 +318,14 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
                 state.seen, is_idle = state.consumer.sent, False
         return is_idle
 
-    def _tell(self) -> None:
-        """Send Progress for consumers at the tail, and for others that were sent no new data."""
+    def _tell_all(self) -> None:
         self._told_ms = self._leader.runtime.monotonic_ms()
-        begun = [p for p in self._states.values() if p.consumer is not None]
+        self._tell(self._states.values())
+
+    def _tell(self, states: Iterable[_ConsumerState]) -> None:
+        """Send Progress for consumers at the tail, and for others that were sent no new data."""
+        if not (begun := [state for state in states if state.consumer is not None]):
+            return
         current, tick, position = [], self._leader.signal(), self._leader.position
         for state in begun:
             consumer = state.consumer
@@ -321,7 +337,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
                 self._tell_one(state, consumer)
             state.told = consumer.sent
         if current:
-            to_all = len(current) == len(begun)
+            to_all = len(current) == len(self._states)
             self._put_progress(position, tick, () if to_all else tuple(current))
 
     def _tell_one(self, state: _ConsumerState, consumer: ServedConsumer) -> None:

@@ -173,6 +173,11 @@ class ServedConsumer:
         self._credit = min(self._credit + size_bytes, self._most_credit)
         self._resume()
 
+    def resize(self, window_bytes: int) -> None:
+        """Change its whole credit. What it has sent beyond a narrower one must come back first."""
+        self._credit += window_bytes - self._most_credit
+        self._most_credit = window_bytes
+
     def _resume(self) -> None:
         self._unpark()
         if self._task is not None:
