@@ -7,6 +7,7 @@ import inspect
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from functools import partial
+from pathlib import Path
 from typing import IO, Any, TypeVar
 
 from woodpecker.base.runtime.portal import Portal
@@ -14,7 +15,7 @@ from woodpecker.base.runtime.threads import Threads
 from woodpecker.blocking.facade import Handle, Shown, mirror
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.replicas import replica
-from woodpecker.log.replicas.replica_base import StateFunctions, UseFile
+from woodpecker.log.replicas.replica_base import StateFunctions, UseFile, UseFolder
 
 T = TypeVar("T")
 
@@ -26,9 +27,16 @@ class FunctionsInThread(StateFunctions):
     """Keeps slow functions from delaying the client's appends and heartbeats."""
 
     def __init__(
-        self, apply: Callable[[Any], object], save: UseFile | None, load: UseFile | None
+        self,
+        apply: Callable[[Any], object],
+        save: UseFile | None,
+        load: UseFile | None,
+        *,
+        checkpoint: UseFolder | None = None,
+        restore: UseFolder | None = None,
     ) -> None:
-        super().__init__(apply, save, load)
+        super().__init__(apply, save, load, checkpoint=checkpoint, restore=restore)
+        self.loads_in_thread = True
         # One thread keeps the calls in order, even if the caller of one has been interrupted.
         self._thread = Threads("woodpecker-replica", 1)
         self._is_stopped = False
@@ -46,7 +54,7 @@ class FunctionsInThread(StateFunctions):
             await self._thread.run(lambda: None)
             raise
 
-    async def use_file(self, function: UseFile, file: IO[bytes]) -> object:
+    async def use_file(self, function: Callable[[Any], object], file: IO[bytes] | Path) -> object:
         try:
             return await self._thread.run(partial(self._use_file, function, file))
         except asyncio.CancelledError:
@@ -54,7 +62,7 @@ class FunctionsInThread(StateFunctions):
             await self._thread.run(lambda: None)
             raise
 
-    def _use_file(self, function: UseFile, file: IO[bytes]) -> object:
+    def _use_file(self, function: Callable[[Any], object], file: IO[bytes] | Path) -> object:
         _running.set(self)
         return _call(function, file)
 

@@ -97,6 +97,44 @@ async def test_the_log_is_trimmed_to_the_older_of_two_snapshots():
     assert world.running() == []
 
 
+class Choosy(Numbers):
+    """Fails in the middle of loading a snapshot with more than ``most`` numbers."""
+
+    def __init__(self, most):
+        super().__init__()
+        self.most = most
+
+    def load(self, file):
+        super().load(file)
+        if len(self.seen) > self.most:
+            raise ValueError(f"unknown format {len(self.seen)}")
+
+
+@on_virtual_time
+async def test_an_older_snapshot_is_loaded_if_load_raises(caplog):
+    log = (await BucketWorld().create()).log()
+    await with_snapshots(log, 3)
+    state = Choosy(20)
+    async with state.of(log) as replica:
+        assert (state.seen, state.loads, replica.ended_by) == (list(range(30)), 2, None)
+        await write(log, 5, replica)
+        assert await replica.snapshot() == 35
+    assert "at seq 30 cannot be loaded (ValueError('unknown format 30'))" in caplog.text
+
+
+@pytest.mark.parametrize("seqs", [[10], [30, 20]], ids=["whole log", "trimmed"])
+@on_virtual_time
+async def test_no_replay_follows_a_failed_load_and_the_error_names_each_snapshot(seqs):
+    log = (await BucketWorld().create()).log()
+    await with_snapshots(log, seqs[0] // 10)
+    state = Choosy(0)
+    with pytest.raises(ValueError, match=f"unknown format {seqs[0]}") as raised:
+        await state.of(log)
+    assert len(state.seen) == seqs[-1]
+    for seq, note in zip(seqs, raised.value.__notes__[:-1], strict=True):
+        assert f"at seq {seq} cannot be loaded: ValueError('unknown format {seq}')" in note
+
+
 @on_virtual_time
 async def test_a_trim_spares_other_cursors_and_the_snapshots_of_other_states():
     log = (await BucketWorld().create()).log()

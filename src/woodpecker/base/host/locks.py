@@ -1,15 +1,23 @@
-"""Locks on whole files, which end with the process that holds them. Windows never takes one."""
+"""Locks on whole files, which end with the process that holds them."""
 
 from __future__ import annotations
 
 import sys
 
-if sys.platform != "win32":
+if sys.platform == "win32":
+    import msvcrt
+else:
     import fcntl
 
 
 def try_lock(fd: int) -> bool:
     """Lock a file, or return False if it is locked already. Raises: OSError."""
+    if sys.platform == "win32":
+        try:
+            msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)
+        except PermissionError:
+            return False
+        return True
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -19,4 +27,7 @@ def try_lock(fd: int) -> bool:
 
 def unlock(fd: int) -> None:
     """Release the lock on a file. Raises: OSError."""
-    fcntl.flock(fd, fcntl.LOCK_UN)
+    if sys.platform == "win32":
+        msvcrt.locking(fd, msvcrt.LK_UNLCK, 1)
+    else:
+        fcntl.flock(fd, fcntl.LOCK_UN)

@@ -14,8 +14,9 @@ from woodpecker.log.formats import records
 from woodpecker.log.metadata.cursors import StoredCursor
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.replicas import snapshot_leftovers
+from woodpecker.log.replicas.local_files import SnapshotFile
 from woodpecker.log.replicas.snapshot_checks import ADVICE, SnapshotId, read_parts
-from woodpecker.log.replicas.snapshots import SnapshotFile, upload
+from woodpecker.log.replicas.snapshots import upload
 from woodpecker.log.rules import channel_snapshots, snapshots
 from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, SnapshotPosition
 from woodpecker.log.rules.service_logs import check_free
@@ -136,7 +137,9 @@ class SnapshotLog:
             file.truncate()
         take = len if file is None else file.write
         name, named = head.owner.name, _id_of(head.owner, head.snapshot)
-        await read_parts(self._objects, self.name, name, head.snapshot, take, named=named)
+        await read_parts(
+            self.env.runtime, self._objects, self.name, name, head.snapshot, take, named=named
+        )
         if file is not None:
             file.seek(0)
 

@@ -10,6 +10,7 @@ from typing import Self
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import (
+    Corrupt,
     InvalidRequest,
     LogEnded,
     OutOfRange,
@@ -20,13 +21,15 @@ from woodpecker.log.environment import Environment
 from woodpecker.log.read import reader
 from woodpecker.log.read.reader_start import whole_tail
 from woodpecker.log.read.retry_budget import PATIENCE_MS, RetryBudget
+from woodpecker.log.replicas.local_files import SnapshotFile, discard
 from woodpecker.log.replicas.replica_base import (
     BaseReplica,
     StateFunctions,
     check_counts,
     why_no_writing,
 )
-from woodpecker.log.replicas.snapshots import SnapshotFile, SnapshotStore
+from woodpecker.log.replicas.snapshot_checks import SnapshotId
+from woodpecker.log.replicas.snapshots import SnapshotStore
 from woodpecker.log.rules import snapshots
 from woodpecker.log.rules.reading import check_pause
 
@@ -54,8 +57,9 @@ class Replica(BaseReplica):
     """Your state, kept in step with a log, as returned by ``Log.replica``.
 
     It applies new entries in the background until it is closed. It keeps trying while the store is
-    unreachable. It ends if ``apply`` or ``load`` raises, or if the log is deleted or damaged. Every
-    method then raises that error, and so does ``close`` if no other method has raised it yet.
+    unreachable. It ends if ``apply`` raises, if ``load`` raises for every snapshot, or if the log is
+    deleted or damaged. Every method then raises that error, and so does ``close`` if no other method
+    has raised it yet.
 
     Any number of tasks of one event loop may share it. It is not thread-safe.
     """
@@ -193,14 +197,23 @@ class Replica(BaseReplica):
                 self._save_if_due()
 
     async def _load(self, patience_ms: int | None) -> None:
-        """Replace the state with the newest snapshot, if there is one that is ahead of it."""
-        file = SnapshotFile()
+        """Replace the state with the newest snapshot, if one that loads is ahead of it."""
+        file, refused = SnapshotFile(), set[int]()
         try:
-            if (seq := await self._fetch_patiently(file, patience_ms)) is not None:
-                await self._advance(partial(self._call_load, file), seq)
-                self._saved_seq = seq
+            while (seq := await self._fetch_patiently(file, patience_ms, refused)) is not None:
+                async with self._state_lock:
+                    named = str(SnapshotId(replica=self._name, seq=seq))
+                    if await self._try_load(named, partial(self._call_load, file)):
+                        self._next_seq = self._saved_seq = seq
+                        self._wake()
+                        return
+                refused.add(seq)
+        except (Corrupt, OutOfRange):
+            self._check_loaded()
+            raise
         finally:
-            file.discard()
+            await discard(file)
+        self._check_loaded()
 
     async def _advance(self, change: Callable[[], Awaitable[None]], next_seq: int) -> None:
         async with self._state_lock:
@@ -208,17 +221,19 @@ class Replica(BaseReplica):
             self._next_seq = next_seq
         self._wake()
 
-    async def _fetch_patiently(self, file: SnapshotFile, patience_ms: int | None) -> int | None:
+    async def _fetch_patiently(
+        self, file: SnapshotFile, patience_ms: int | None, refused: set[int]
+    ) -> int | None:
         retries = RetryBudget(self._env.runtime, repr(self), patience_ms)
         while True:
             try:
-                return await self._fetch(file)
+                return await self._fetch(file, refused)
             except Unavailable as error:
                 await retries.back_off(error)
 
-    async def _fetch(self, file: SnapshotFile) -> int | None:
+    async def _fetch(self, file: SnapshotFile, refused: set[int]) -> int | None:
         if self._functions.load is not None:
-            return await self._snapshots.fetch(file, self._next_seq)
+            return await self._snapshots.fetch(file, self._next_seq, refused)
         earliest = (await self._env.catalog.read(self._log, log_id=self._log_id)).trim_point
         if earliest > self._next_seq:
             raise OutOfRange(
@@ -278,4 +293,4 @@ class Replica(BaseReplica):
                 await self._functions.use_file(self._functions.save, file)
             await self._snapshots.store(seq, file, self._options.keep_snapshots, damaged)
         finally:
-            file.discard()
+            await discard(file)

@@ -1,4 +1,8 @@
-"""What the replicas of logs and of channels share: the user's functions, errors and closing."""
+"""What the replicas of logs and of channels share: the user's functions, errors and closing.
+
+[C1166] If ``load`` raises, the older snapshots are tried. Once a load has begun, only another load
+may follow, because the state may hold a part of a snapshot.
+"""
 
 from __future__ import annotations
 
@@ -7,25 +11,34 @@ import inspect
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
+from contextvars import ContextVar
+from pathlib import Path
 from typing import IO, Any, Self
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.threads import Threads
 from woodpecker.errors import (
     Closed,
     Conflict,
+    Corrupt,
     InvalidRequest,
     OutcomeUnknown,
     Unavailable,
     WoodpeckerError,
 )
 from woodpecker.log.environment import Environment
-from woodpecker.log.replicas.snapshots import SnapshotFile
+from woodpecker.log.replicas.snapshot_checks import ADVICE
+from woodpecker.log.replicas.window import has_threads
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.snapshots import MOST_KEPT
 from woodpecker.observability.visible import log_visibly
 
 UseFile = Callable[[IO[bytes]], object]
+UseFolder = Callable[[Path], object]
+
+# A call that a thread hands to the event loop runs in a copy of that thread's context.
+_loading = ContextVar["StateFunctions | None"]("whose load runs in this thread", default=None)
 
 _log = logging.getLogger("woodpecker.replica")
 
@@ -34,22 +47,41 @@ class StateFunctions:
     """Calls the user's functions in the event loop, and awaits what they return if it is awaitable."""
 
     def __init__(
-        self, apply: Callable[[Any], object], save: UseFile | None, load: UseFile | None
+        self,
+        apply: Callable[[Any], object],
+        save: UseFile | None,
+        load: UseFile | None,
+        *,
+        checkpoint: UseFolder | None = None,
+        restore: UseFolder | None = None,
+        load_in_thread: bool = False,
     ) -> None:
-        for name, function in (("apply", apply), ("save", save), ("load", load)):
+        given = {"save": save, "load": load, "checkpoint": checkpoint, "restore": restore}
+        for name, function in (("apply", apply), *given.items()):
             if not callable(function) and (function is not None or name == "apply"):
                 raise InvalidRequest(f"{name}= must be a function, not {function!r}")
             if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
                 raise InvalidRequest(f"{name}= is a generator, whose body would never run")
-        if save is not None and load is None:
-            raise InvalidRequest("save= needs load=, because a snapshot replaces trimmed entries")
+        for writer, reader in (("save", "load"), ("checkpoint", "restore")):
+            if given[writer] is not None and given[reader] is None:
+                raise InvalidRequest(
+                    f"{writer}= needs {reader}=, because a snapshot replaces trimmed entries"
+                )
+        if save is not None and checkpoint is not None:
+            raise InvalidRequest("give save= or checkpoint=, because a snapshot is made by one")
+        if type(load_in_thread) is not bool:
+            raise InvalidRequest(f"load_in_thread={load_in_thread!r}: use True or False")
+        if load_in_thread and (load is None or inspect.iscoroutinefunction(load)):
+            raise InvalidRequest("load_in_thread=True needs a plain function as load=")
         self.apply, self.save, self.load = apply, save, load
+        self.checkpoint, self.restore = checkpoint, restore
+        self.loads_in_thread = load_in_thread
         self._task: asyncio.Task[object] | None = None
 
     @property
     def is_caller(self) -> bool:
         """Whether the running code was called by one of the functions."""
-        return self._task is asyncio.current_task()
+        return self._task is asyncio.current_task() or _loading.get() is self
 
     async def _wait(self, result: Awaitable[object]) -> object:
         self._task = asyncio.current_task()
@@ -64,10 +96,33 @@ class StateFunctions:
             if (result := self.apply(item)) is not None and inspect.isawaitable(result):
                 await self._wait(result)
 
-    async def use_file(self, function: UseFile, file: IO[bytes]) -> object:
-        """Call ``save`` or ``load``, and return its result."""
-        result = function(file)
+    async def use_file(self, function: Callable[[Any], object], file: IO[bytes] | Path) -> object:
+        """Call ``save``, ``load``, ``checkpoint`` or ``restore``, and return its result."""
+        if self.loads_in_thread and function is self.load and has_threads():
+            result = await self._in_thread(function, file)
+        else:
+            result = function(file)
         return await self._wait(result) if inspect.isawaitable(result) else result
+
+    async def _in_thread(self, function: Callable[[Any], object], file: object) -> object:
+        def call() -> object:
+            _loading.set(self)
+            try:
+                return function(file)
+            except (StopIteration, SystemExit) as error:
+                # A future cannot carry the first, and the second would stop the event loop.
+                raise RuntimeError(f"{function!r} raised {error!r}") from error
+
+        # In the loop's shared threads, waiting loads could leave none for their downloads.
+        thread = Threads("woodpecker-load", 1)
+        try:
+            return await thread.run(call)
+        except asyncio.CancelledError:
+            # The file must stay open until the function has returned.
+            await thread.run(lambda: None)
+            raise
+        finally:
+            thread.stop()
 
 
 def check_counts(every: int | None, keep: int, unit: str) -> None:
@@ -83,7 +138,7 @@ def name_of(name: str | None, functions: StateFunctions) -> str:
     if name is not None:
         return check_name(name, "replica")
     # With a default name, replicas with different states would load each other's snapshots.
-    if functions.load is not None:
+    if functions.load is not None or functions.restore is not None:
         raise InvalidRequest(
             "a replica with save= or load= needs name=, under which its snapshots are stored. Give "
             "each kind of state its own name. Snapshots that were saved without one have "
@@ -122,6 +177,8 @@ class BaseReplica(ABC):
         self._snapshot_error: Exception | None = None
         self._is_reported = False
         self._is_torn = False  # the state may hold a part of a batch or of a snapshot
+        self._refusals: list[tuple[str, Exception]] = []  # of ``load``, since it last succeeded
+        self._load_error: Exception | None = None  # what the present call of ``load`` has raised
         self._has_opened = False
         self._is_closed = False
         self._is_at_end = False
@@ -206,13 +263,62 @@ class BaseReplica(ABC):
             raise
         self._is_torn = False
 
-    async def _call_load(self, file: SnapshotFile) -> None:
-        assert self._functions.load is not None
-        result = await self._functions.use_file(self._functions.load, file)
+    async def _try_load(self, named: str, load: Callable[[], Awaitable[None]]) -> bool:
+        """Load a snapshot, or return False if the user's function raises [C1166].
+
+        The caller holds the state's lock. Unless a load succeeds, it must call ``_check_loaded``.
+
+        Args:
+            load: calls ``_call_load``.
+        Raises: the other errors of ``load``, such as those of a download.
+        """
+        self._is_torn = True
+        try:
+            await load()
+        except Exception as error:
+            if error is not self._load_error or not self._is_failure(error):
+                raise
+            self._refusals.append((named, error))
+            return False
+        finally:
+            self._load_error = None
+        for refused, why in self._refusals:
+            text = f"{self._subject}: {refused} cannot be loaded ({why!r}), so {named} was"
+            log_visibly(_log, logging.WARNING, text, why)
+        self._is_torn, self._refusals = False, []
+        return True
+
+    def _check_loaded(self) -> None:
+        """Raise if a load has begun and none has succeeded, since the state may then be partial."""
+        if not self._is_torn:
+            return
+        refusals, self._refusals = self._refusals, []
+        if not refusals:
+            text = f"{self!r} has loaded a part of a damaged snapshot, and no other one is intact"
+            raise Corrupt(f"{text}: {ADVICE}", where=repr(self))
+        error = refusals[0][1]
+        for named, other in refusals:
+            error.add_note(f"{self._subject}: {named} cannot be loaded: {other!r}")
+        error.add_note("no other snapshot is left to try: run a program that can load one of them")
+        self._error = error
+        raise error
+
+    async def _call_load(self, file: IO[bytes] | Path) -> None:
+        """Pass a file to ``load``, or a folder to ``restore``."""
+        functions = self._functions
+        name = "restore" if isinstance(file, Path) else "load"
+        function = functions.restore if isinstance(file, Path) else functions.load
+        assert function is not None
+        try:
+            result = await functions.use_file(function, file)
+        except Exception as error:
+            self._load_error = error
+            raise
         # It has most likely left the state empty, and the next snapshots would make that permanent.
-        if result is not None:
+        # ``restore`` may return what ``shutil.copytree`` and the like do.
+        if result is not None and not (name == "restore" and isinstance(result, str | Path)):
             raise InvalidRequest(
-                f"{self._subject}: load= of replica {self._name!r} returned a value of type "
+                f"{self._subject}: {name}= of replica {self._name!r} returned a value of type "
                 f"{type(result).__name__}, so the replica has ended. Make it replace your state "
                 "itself, and return None. The snapshots are unchanged"
             )

@@ -5,24 +5,27 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import cycle
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.prefetch import PrefetchLoad
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import cancel_and_wait
-from woodpecker.base.runtime.waves import together
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.cursor import Cursor, list_cursors
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats import keys, records
-from woodpecker.log.formats.checksum import Checksum
 from woodpecker.log.objects import LogObjects
+from woodpecker.log.replicas.reading import read_in_order
+from woodpecker.log.replicas.window import WINDOW_BYTES
 from woodpecker.log.rules import snapshots
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.storage.base import Buffer, ObjectInfo
 
-PARTS_AT_ONCE = 4
+PARTS_AT_ONCE = 6
 REPLACED_TRIES = 8
 # Describing and trimming a log wait this long for a bucket that does not answer.
 SILENCE_S = 5.0
@@ -67,6 +70,7 @@ class SnapshotInfo:
 
 
 async def read_parts(
+    runtime: Runtime,
     objects: LogObjects,
     log: str,
     replica: str,
@@ -76,16 +80,16 @@ async def read_parts(
     named: SnapshotId | None = None,
 ) -> None:
     """Pass a snapshot's parts to ``take``. Raises: Corrupt: one is missing or wrong."""
-    names, digest = snapshots.part_names(replica, snapshot), Checksum()
+    loads = (
+        PrefetchLoad(size_bytes=WINDOW_BYTES // PARTS_AT_ONCE, start=partial(objects.get, name))
+        for name in snapshots.part_names(replica, snapshot)
+    )
     where = f"log {log!r}: {named or SnapshotId(replica=replica, seq=snapshot.seq)}"
     try:
-        for first in range(0, len(names), PARTS_AT_ONCE):
-            for data in await together(objects.get, names[first : first + PARTS_AT_ONCE]):
-                digest.update(data)
-                take(data)
+        digest = await read_in_order(runtime, loads, take)
     except NotFound as error:
         raise Corrupt(f"{where} lacks a part", where=where) from error
-    if digest.hex != snapshot.digest:
+    if digest != snapshot.digest:
         raise Corrupt(f"{where} fails its checksum", where=where)
 
 
@@ -286,7 +290,7 @@ async def _is_intact(
 ) -> bool:
     objects = LogObjects(env, manifest.name, manifest.log_id)
     try:
-        await read_parts(objects, manifest.name, replica, snapshot, lambda _: None)
+        await read_parts(env.runtime, objects, manifest.name, replica, snapshot, lambda _: None)
     except StaleMetadata:
         raise
     except Corrupt:

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from os import SEEK_END
-from tempfile import SpooledTemporaryFile
 
-from woodpecker.base.runtime.waves import together
 from woodpecker.errors import (
     AlreadyExists,
     Conflict,
     Corrupt,
-    InvalidRequest,
     NotWritten,
     OutOfRange,
 )
@@ -25,9 +22,11 @@ from woodpecker.log.formats import records
 from woodpecker.log.formats.checksum import Checksum
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.replicas import snapshot_leftovers as leftovers
+from woodpecker.log.replicas.local_files import SnapshotFile, wrote_nothing
+from woodpecker.log.replicas.places import Need, check_room
 from woodpecker.log.replicas.snapshot_checks import ADVICE, PARTS_AT_ONCE, read_parts
+from woodpecker.log.replicas.window import Window, off_loop
 from woodpecker.log.rules import snapshots
-from woodpecker.log.rules.disk_space import Copy, may_copy
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.service_logs import check_free
@@ -42,26 +41,6 @@ IDLE_ON_FULL_DISK_MS = 10_000  # a running upload to a local disk stores a part 
 _log = logging.getLogger("woodpecker.replica")
 
 
-class SnapshotFile(SpooledTemporaryFile[bytes]):
-    """A temporary file that stays in memory while it is small.
-
-    The user's functions cannot close it, as a text wrapper would when it is dropped.
-    """
-
-    def __init__(self) -> None:
-        super().__init__(max_size=PART_BYTES)
-
-    def close(self) -> None:
-        """Do nothing. ``discard`` closes the file."""
-
-    def __exit__(self, *exc: object) -> None:
-        """Do nothing. ``discard`` closes the file."""
-
-    def discard(self) -> None:
-        """Close and delete the file."""
-        super().close()
-
-
 async def upload(
     env: Environment, log: str, log_id: str, replica: str, seq: int, file: SnapshotFile
 ) -> StoredSnapshot:
@@ -73,33 +52,33 @@ async def upload(
         Conflict: it stood still for so long that another process has deleted its parts.
     """
     if not (size_bytes := file.seek(0, SEEK_END)):
-        raise InvalidRequest(
-            f"log {log!r}: save= wrote nothing to the file that it was given, so no "
-            "snapshot was saved; it must write at least one byte, even for an empty state"
-        )
+        raise wrote_nothing("save")
     manifest = await env.catalog.read(log, log_id=log_id)
     await _make_room(env, manifest, replica, size_bytes)
     objects, token, digest = LogObjects(env, log, log_id), env.runtime.token(), Checksum()
-    parts, begun = -(-size_bytes // PART_BYTES), list[str]()
+    parts, begun, left_bytes = -(-size_bytes // PART_BYTES), list[str](), size_bytes
 
     def read(part: int) -> bytes:
         file.seek(part * PART_BYTES)
-        return file.read(PART_BYTES)
+        digest.update(data := file.read(PART_BYTES))
+        return data
 
-    async def put(numbered: tuple[int, bytes]) -> None:
-        begun.append(name := snapshots.part_name(replica, seq, token, numbered[0]))
-        await objects.put(name, numbered[1], storage=manifest.storage)
+    async def put(part: int, data: bytes) -> None:
+        nonlocal left_bytes
+        if part:
+            # Others write to the same disk meanwhile.
+            await check_room(env, manifest, Need(left_bytes, size_bytes))
+        begun.append(name := snapshots.part_name(replica, seq, token, part))
+        await objects.put(name, data, storage=manifest.storage)
+        left_bytes -= len(data)
 
     try:
-        digest.update(read(0))
-        for first in range(1, parts, PARTS_AT_ONCE):
-            # Others write to the same disk meanwhile.
-            await _check_room(env, manifest, size_bytes - (first - 1) * PART_BYTES, size_bytes)
-            wave = [(at, read(at)) for at in range(first, min(first + PARTS_AT_ONCE, parts))]
-            for _, data in wave:
-                digest.update(data)
-            await together(put, wave)
-        await put((0, read(0)))
+        first = await off_loop(partial(read, 0), size_bytes)
+        async with Window(env.runtime, PARTS_AT_ONCE) as window:
+            for part in range(1, parts):
+                data = await off_loop(partial(read, part), size_bytes)
+                await window.start(partial(put, part, data))
+        await put(0, first)
     except BaseException as error:
         await leftovers.discard(env, log, log_id, begun)
         if isinstance(error, AlreadyExists):
@@ -117,31 +96,14 @@ async def _make_room(env: Environment, manifest: Manifest, replica: str, size_by
     if size_bytes > PART_BYTES:
         await leftovers.remove_abandoned(env, manifest, snapshots.prefix_of(replica))
     try:
-        await _check_room(env, manifest, size_bytes, size_bytes)
+        await check_room(env, manifest, Need(size_bytes, size_bytes))
     except NotWritten:
         every = snapshots.OBJECT_PREFIX
         remove = partial(leftovers.remove_abandoned, env, manifest, every, IDLE_ON_FULL_DISK_MS)
         if await remove():
             await env.runtime.sleep_ms(IDLE_ON_FULL_DISK_MS)
             await remove()
-        await _check_room(env, manifest, size_bytes, size_bytes)
-
-
-async def _check_room(
-    env: Environment, manifest: Manifest, left_bytes: int, size_bytes: int
-) -> None:
-    """Raise NotWritten if the rest of a snapshot would take a server's own room on a local disk."""
-    url = manifest.storages[manifest.storage]
-    if (disk := await env.disks.measure(url)) is None:
-        return
-    # How much it must leave depends on its whole size.
-    before = replace(disk, free_bytes=disk.free_bytes + size_bytes - left_bytes)
-    if not may_copy(before, size_bytes, Copy.SNAPSHOT):
-        raise NotWritten(
-            f"log {manifest.name!r}: a snapshot of {size_bytes:,} bytes would leave too little room "
-            f"in {env.disks.name_of(url)}, so it was not saved. The earlier ones stay valid. Free "
-            "space there, keep fewer snapshots, or give them a larger disk"
-        )
+        await check_room(env, manifest, Need(size_bytes, size_bytes))
 
 
 class SnapshotStore:
@@ -227,11 +189,15 @@ class SnapshotStore:
 
     # --- loading ---
 
-    async def fetch(self, file: SnapshotFile, next_seq: int) -> int | None:
+    async def fetch(
+        self, file: SnapshotFile, next_seq: int, refused: Collection[int] = ()
+    ) -> int | None:
         """Download the newest intact snapshot that is ahead of ``next_seq``, and return its seq.
 
         Returns None if there is none, and the log still has all entries from ``next_seq`` on.
 
+        Args:
+            refused: the seqs of the snapshots that ``load`` has failed on.
         Raises: Corrupt, OutOfRange: neither a snapshot nor the log has the state.
         """
         tried: Kept | None = None
@@ -243,7 +209,7 @@ class SnapshotStore:
                 break
             tried, damage = kept, None
             for snapshot in kept:
-                if snapshot.seq > next_seq and snapshot.seq >= earliest:
+                if snapshot.seq >= max(next_seq + 1, earliest) and snapshot.seq not in refused:
                     try:
                         await self._download(snapshot, file)
                     except StaleMetadata:
@@ -267,7 +233,7 @@ class SnapshotStore:
         file.seek(0)
 
     async def _read_parts(self, snapshot: StoredSnapshot, take: Callable[[Buffer], object]) -> None:
-        await read_parts(self._objects, self._log, self._name, snapshot, take)
+        await read_parts(self._env.runtime, self._objects, self._log, self._name, snapshot, take)
 
     def _warn_of(self, damage: Corrupt | None) -> None:
         if damage is not None:

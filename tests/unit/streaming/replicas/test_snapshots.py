@@ -368,6 +368,7 @@ async def test_a_snapshot_that_lacks_a_removed_tombstone_is_not_loaded():
 def test_a_snapshot_is_streamed_in_both_directions(tmp_path, monkeypatch):
     monkeypatch.undo()
     monkeypatch.setattr(snapshots, "PART_BYTES", 1 << 18)
+    monkeypatch.setattr("woodpecker.log.replicas.local_files.SPOOLED_BYTES", 1 << 18)
     chunk, chunks, loaded = bytes(1 << 16), 256, []
 
     def save(file):

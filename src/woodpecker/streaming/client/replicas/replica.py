@@ -17,13 +17,13 @@ from woodpecker.base.runtime.waves import in_pool, together
 from woodpecker.errors import Conflict, InvalidRequest, OutOfRange, Unavailable
 from woodpecker.log.handle import Log, snapshot_log_of
 from woodpecker.log.read.retry_budget import PATIENCE_MS, RetryBudget
+from woodpecker.log.replicas.local_files import SnapshotFile
 from woodpecker.log.replicas.replica_base import (
     BaseReplica,
     StateFunctions,
     check_counts,
     why_no_writing,
 )
-from woodpecker.log.replicas.snapshots import SnapshotFile
 from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Owner, SnapshotPosition, covers
 from woodpecker.streaming.client.connection.failures import without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes

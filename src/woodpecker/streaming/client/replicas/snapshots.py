@@ -13,8 +13,8 @@ from woodpecker.base.runtime.retry import with_retries
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt, Fenced, InvalidRequest, OutOfRange, Unavailable
 from woodpecker.log.replicas.channel_snapshots import SnapshotLog
+from woodpecker.log.replicas.local_files import SnapshotFile
 from woodpecker.log.replicas.snapshot_checks import ADVICE
-from woodpecker.log.replicas.snapshots import SnapshotFile
 from woodpecker.log.rules import channel_snapshots
 from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Owner, SnapshotPosition
 from woodpecker.log.rules.snapshots import Kept, StoredSnapshot

@@ -1,0 +1,76 @@
+"""Keeps requests in flight, and takes hashing and file work off the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, Self, TypeVar
+
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
+from woodpecker.base.runtime.thread_starts import in_thread
+
+T = TypeVar("T")
+
+WINDOW_BYTES = 48 << 20
+INLINE_BYTES = 128 << 10  # less work than this is done sooner than a thread is woken
+
+
+def has_threads() -> bool:
+    """Whether the running loop can wait for a thread, which that of a simulation cannot."""
+    return bool(getattr(asyncio.get_running_loop(), "has_threads", True))
+
+
+async def off_loop(work: Callable[[], T], size_bytes: int | None = None) -> T:
+    """Do some work in a thread, unless it moves only a few bytes.
+
+    Cancellation: it waits for the work, whose files the caller is about to close or delete.
+    """
+    if (size_bytes is not None and size_bytes <= INLINE_BYTES) or not has_threads():
+        return work()
+    running = asyncio.gather(in_thread(work))
+    running.add_done_callback(mark_error_seen)
+    try:
+        return (await asyncio.shield(running))[0]
+    except asyncio.CancelledError:
+        await asyncio.gather(running, return_exceptions=True)
+        raise
+
+
+class Window:
+    """Runs up to ``most`` operations at once. Unlike in a wave, a slow one delays no other.
+
+    Leaving it waits for them also after an error, so that no write lands behind the cleanup.
+    """
+
+    def __init__(self, runtime: Runtime, most: int) -> None:
+        self._tasks = TaskSet(runtime)
+        self._room = asyncio.Semaphore(most)
+        self._error: Exception | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, _: object) -> None:
+        try:
+            if error is None or isinstance(error, Exception):
+                await asyncio.gather(*self._tasks)
+        finally:
+            await cancel_and_wait(*self._tasks)
+        if error is None and self._error is not None:
+            raise self._error
+
+    async def start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Wait for room, and start an operation. Raises: the first error of an earlier one."""
+        await self._room.acquire()
+        if self._error is not None:
+            raise self._error
+        self._tasks.spawn(self._run(work), "part of a snapshot")
+
+    async def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        try:
+            await work()
+        except Exception as error:  # noqa: BLE001  raised by the next call
+            self._error = self._error or error
+        finally:
+            self._room.release()
