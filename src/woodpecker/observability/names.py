@@ -252,6 +252,12 @@ class Gauge(Name):
         ("pchannel",),
         "how many such pairs the log has room for",
     )
+    STREAM_REPLICA_HOLDS = (
+        "stream_replica_holds",
+        "holds",
+        ("pchannel",),
+        "pairs of a replica and a partition that keeps messages for it",
+    )
     STREAM_TXN_IGNORED = (
         "stream_txn_ignored_verdicts",
         "verdicts",

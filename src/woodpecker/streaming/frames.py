@@ -360,11 +360,12 @@ class DiskStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetentionHolder:
-    """A subscription or queue that keeps messages beyond the limits of their channel."""
+    """A subscription, queue or replica that keeps messages beyond the limits of their channel."""
 
     channel: str = ""
     subscription: str = ""
     size_bytes: int = 0
+    replica: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

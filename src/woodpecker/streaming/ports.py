@@ -14,6 +14,7 @@ from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import broadcasts as broadcast_requests
+from woodpecker.streaming.requests import holds as hold_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
 from woodpecker.streaming.requests import retention as retention_requests
@@ -188,6 +189,7 @@ HANDLER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.ListCursors,
     requests.DeleteCursor,
     requests.GetCommitted,
+    hold_requests.CheckPositions,
     requests.ListQueues,
     requests.CreateQueue,
     requests.ChangeQueue,
@@ -214,6 +216,8 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     backup_requests.PauseLog,
     backup_requests.RestoreGroup,
     backup_requests.RestoreShareGroup,
+    hold_requests.ListHolds,
+    hold_requests.SetHold,
 )
 ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Locate,

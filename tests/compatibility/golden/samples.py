@@ -13,6 +13,7 @@ from tests.compatibility.golden import (
     broadcast_samples,
     group_samples,
     growth_samples,
+    hold_samples,
     journal_sample,
     mirror_samples,
     moved_group_samples,
@@ -493,6 +494,11 @@ BINARY = [
         file="stream-start-columns.v1",
         make=lambda: stream_samples.encode_columns(start_samples.COLUMNS),
         value=start_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-hold-columns.v1",
+        make=lambda: stream_samples.encode_columns(hold_samples.COLUMNS),
+        value=hold_samples.COLUMNS,
     ),
     Golden(
         file="stream-growth-columns.v1",

@@ -43,6 +43,7 @@ from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.requests import backup as backup_requests
+from woodpecker.streaming.requests import holds
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
@@ -323,6 +324,9 @@ GRPC = {
     "OpenCursor": (READ, unary(open_cursor)),
     "CommitCursor": (READ, unary(commit_cursor)),
     "ListCursors": (READ, unary(of_channel(requests.ListCursors))),
+    "CheckPositions": (READ, unary(of_channel(holds.CheckPositions))),
+    "ListHolds": (NO_USER, unary(of_channel(holds.ListHolds))),
+    "SetHold": (NO_USER, unary(of_channel(holds.SetHold, replica="r", is_whole=True, seen=0))),
     "ListCursors of a whole pchannel": (OPERATE, fixed(requests.ListCursors(pchannel="p0"))),
     "DeleteCursor": (READ, unary(of_channel(requests.DeleteCursor, cursor="pay.c"))),
     "DeleteCursor of any name": (NO_USER, unary(of_channel(requests.DeleteCursor, cursor="c"))),

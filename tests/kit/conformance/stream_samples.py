@@ -32,7 +32,7 @@ from woodpecker.streaming.core.values import (
     Stop,
     Where,
 )
-from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests import Request, holds
 from woodpecker.streaming.requests.backup import (
     BeginRestore,
     ConfirmedEnd,
@@ -105,7 +105,9 @@ STATUS = frames.PchannelStatus(
     slowed_count=3,
     slowed_bytes_s=1 << 20,
     slowed_by_disk=True,
-    holders=[frames.RetentionHolder(channel="orders", subscription="mailer", size_bytes=6)],
+    holders=[
+        frames.RetentionHolder(channel="orders", subscription="mailer", size_bytes=6, replica="r")
+    ],
     disk=frames.DiskStatus(
         directory="/data",
         total_bytes=9,
@@ -380,6 +382,7 @@ _BROADCAST = requests.BroadcastInfo(
     skipped={"c": "deleted"},
     reason="r",
 )
+_HOLD = holds.ReplicaHold(replica="search", is_whole=True, position=BARE)
 _DONE = requests.Done()
 
 EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
@@ -441,7 +444,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     ),
     (
         requests.ListCursors(pchannel="p0", vcid=5),
-        requests.CursorList(cursors=[_CURSOR, _CURSOR]),
+        requests.CursorList(cursors=[_CURSOR, _CURSOR], holds=[_HOLD]),
     ),
     (requests.DeleteCursor(pchannel="p0", vcid=5, cursor="mailer"), _DONE),
     (
@@ -533,6 +536,33 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
     ),
     (PauseLog(pchannel="p0", pause_ms=400), ConfirmedEnd(seq=9)),
+    (holds.ListHolds(pchannel="p0", vcid=7), holds.HoldList(holds=[_HOLD], seen=9)),
+    (
+        holds.SetHold(
+            pchannel="p0",
+            vcid=7,
+            replica="r",
+            is_whole=True,
+            seen=9,
+            position=Position(0),
+            trim=True,
+        ),
+        requests.Done(),
+    ),
+    (
+        holds.CheckPositions(
+            pchannel="p0",
+            vcid=7,
+            positions=[
+                holds.StatePosition(
+                    position=Position(4, 1), origin=PartitionId(7, 1, 9), tombstones_end=Position(0)
+                )
+            ],
+        ),
+        holds.PositionVerdicts(
+            verdicts=[holds.PositionVerdict(fit=holds.Fit.TRIMMED, message="gone", earliest=0)]
+        ),
+    ),
     (BeginRestore(name="orders", partitions=3, mode="object"), RestoreBegun(vcid=7)),
     (
         RestoreGroup(pchannel="p0", group="g", vcids=[7], offsets=[3], metadata=["m"]),

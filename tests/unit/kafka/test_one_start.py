@@ -17,6 +17,7 @@ from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.codec.kafka_records import CONTROL, Record, pack, read_head, unpack
 from woodpecker.streaming.core.archive import purging
 from woodpecker.streaming.core.batch_meta import Limit, Records, Trim
+from woodpecker.streaming.core.tables.holds import ChangeHold
 from woodpecker.streaming.node.read.consumer import ServedConsumer
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -449,3 +450,18 @@ async def test_errors_name_the_channel_and_explain_a_start_inside_a_batch():
             await topic.messages(second)
         with pytest.raises(NotFound, match="channel 't' has no subscription 's'"):
             await topic.channel.lag("s")
+
+
+@on_virtual_time
+async def test_delete_records_names_the_replica_that_needs_them(caplog):
+    async with a_topic() as topic:
+        await topic.send("Kafka", TEN)
+        held = (await topic.messages())[4].position
+        at = held.seq, held.index
+        topic.leader.write_record(
+            ChangeHold(channel=topic.channel.vcid, replica="search", is_whole=True, at=at)
+        )
+        with pytest.raises(KafkaRefusal):
+            await topic.partition.delete_records(5)
+        assert "replica 'search' still needs" in caplog.text
+        assert await topic.partition.delete_records(4) == 4

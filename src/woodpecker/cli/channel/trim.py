@@ -38,7 +38,9 @@ def trim(
     ] = False,
     force: Annotated[
         bool,
-        typer.Option("--force", help="Also remove messages that a subscription or a queue needs."),
+        typer.Option(
+            "--force", help="Also remove messages that a subscription, queue or replica needs."
+        ),
     ] = False,
     yes: Yes = False,
 ) -> None:
@@ -75,7 +77,9 @@ def trim(
     print(f"channel {name} {begins} at seq {report.position.seq}{where}")
     print(f"{'would remove' if dry_run else 'removed'} {_size(report)}")
     if report.held_by:
-        print(f"subscription {report.held_by} holds back the rest: --force trims past it")
+        replica = report.held_by.removeprefix("replica.")
+        holder = f"subscription {replica}" if replica == report.held_by else f"replica {replica}"
+        print(f"{holder} holds back the rest: --force trims past it")
     _print_advice(name, report.behind, partitions)
 
 

@@ -261,12 +261,19 @@ def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
 
 def _of_holders(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
     """A notice for each of the subscriptions that keep the most beyond retention."""
-    held = Counter[tuple[str, str]]()
+    held = Counter[tuple[str, str, str]]()
     for pchannel in pchannels:
         for holder in pchannel.status.holders if pchannel.status else ():
-            held[holder.channel, holder.subscription] += holder.size_bytes
-    for (channel, name), size_bytes in held.most_common(NAMED_HOLDERS):
-        if size_bytes >= MUCH_HELD_BYTES:
+            held[holder.channel, holder.subscription, holder.replica] += holder.size_bytes
+    for (channel, name, replica), size_bytes in held.most_common(NAMED_HOLDERS):
+        if size_bytes >= MUCH_HELD_BYTES and replica:
+            yield Need(
+                level=NOTICE,
+                text=f"Replica {replica} keeps about {size_bytes / 1e9:,.1f} GB of {channel} that "
+                "retention would remove. Let it save snapshots, or delete it if nobody needs its state.",
+                command=shlex.join(["woodpecker", "replica", "describe", channel, replica]),
+            )
+        elif size_bytes >= MUCH_HELD_BYTES:
             yield Need(
                 level=NOTICE,
                 text=f"Subscription {name} keeps about {size_bytes / 1e9:,.1f} GB of {channel} that "

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
@@ -37,8 +37,11 @@ from woodpecker.streaming.requests import (
     GetReadPoint,
     Locate,
     ReadPoint,
+    Request,
     ScopeSubscription,
 )
+
+Reply = TypeVar("Reply")
 
 REFRESHES_AT_ONCE = 64
 # After a reconnection, only so many idle handles are checked before their next call.
@@ -125,6 +128,10 @@ class Layout:
         pchannel = self._env.routing.holder(info.pchannel, info.vcid)
         request = GetReadPoint(pchannel=pchannel, vcid=info.vcid)
         return await ask_owner(self._env, pchannel, request, f"read point of channel {info.name!r}")
+
+    async def ask_leader(self, info: ChannelInfo, request: Request[Reply], what: str) -> Reply:
+        """Send a request that changes nothing to a partition's leader. Raises: as ``current``."""
+        return await ask_owner(self._env, info.pchannel, request, f"{what} of {info.name!r}")
 
     async def read_points(self) -> list[Position]:
         """Return a read point of each partition that exists now. Raises: as ``current``."""

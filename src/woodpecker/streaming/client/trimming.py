@@ -13,9 +13,12 @@ from functools import partial
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Conflict, Corrupt, Fenced, NotFound, OutOfRange
 from woodpecker.streaming.client.connection.failures import ForeignPosition
+from woodpecker.streaming.client.read.bounds import start_at
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
+from woodpecker.streaming.core.tables.holds import PREFIX
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import CursorState
+from woodpecker.streaming.requests.holds import ReplicaHold
 
 BEGINNING = Start(form=StartForm.EARLIEST)
 TRIES = 3
@@ -32,7 +35,8 @@ class ChannelTrim:
             were still kept for a subscription.
         bytes: The size of their payloads.
         is_exact: False if counting ran out of time or met damage, so more may have been removed.
-        held_by: The subscription at which the trim stopped, if any.
+        held_by: The subscription at which the trim stopped, if any. A replica appears here and in
+            ``behind`` as ``replica.NAME``.
         behind: The subscriptions that a forced trim has passed. They get ``OutOfRange`` until they
             are reset.
         dry_run: Whether this was a dry run.
@@ -75,7 +79,8 @@ async def trim(
 async def _trim(
     standing: SubscriptionAdmin, start: Start, *, dry_run: bool, force: bool, count_for_s: float
 ) -> ChannelTrim:
-    cursors = await standing.states()
+    listed = await standing.listed()
+    cursors = listed.cursors
     found = await _trim_position(standing, start)
     # A trim does not split a transaction or a Kafka batch.
     position = replace(found, index=0)
@@ -87,6 +92,7 @@ async def _trim(
     lagging = {state.cursor: state.done for state in behind} | await _queues_behind(
         standing, position
     )
+    lagging |= await _holds_behind(standing, listed.holds, position)
     held_by = None
     if lagging and not force:
         held_by = min(lagging, key=lagging.__getitem__)
@@ -128,6 +134,28 @@ async def _queues_behind(standing: SubscriptionAdmin, position: Position) -> dic
             or state.queue.rejected
         )
     }
+
+
+async def _holds_behind(
+    standing: SubscriptionAdmin, holds: Sequence[ReplicaHold], position: Position
+) -> dict[str, Position]:
+    """Return the positions of the replicas that hold a message below ``position`` [C1140]."""
+    behind: dict[str, Position] = {}
+    for hold in holds:
+        if hold.position < position:
+            name, first = PREFIX + hold.replica, await _first_held(standing, hold.position)
+            if first < position:
+                behind[name] = min(first, behind.get(name, first))
+    return behind
+
+
+async def _first_held(standing: SubscriptionAdmin, position: Position) -> Position:
+    try:
+        return await standing.first_from(start_at(position))
+    except OutOfRange:
+        return await standing.first_from(BEGINNING)
+    except Corrupt:
+        return position
 
 
 async def _trim_position(standing: SubscriptionAdmin, start: Start) -> Position:

@@ -5,7 +5,8 @@ The rest is a msgpack array of the fields of ``_Fold``, in which each row of a t
 The format is the feature level of the log, up to 5, so that every release that knows the level can read it.
 Format 1 ends before ``counted_from``, format 2 ends with ``kept``, format 3 with
 ``consumer_groups``, format 4 with ``share_groups``, and format 5 with ``ceded``. Format 6 is
-written only if ``promoted_copies`` has a row, and format 7 only if ``growths`` has one.
+written only if ``promoted_copies`` has a row, format 7 only if ``growths`` has one, and format 8
+only if ``holds`` or ``releases`` has one.
 
 A full table has a million rows, which takes seconds. ``encoding`` and ``decoding`` therefore work
 in steps of a few milliseconds, and the event loop can do other things in between.
@@ -33,13 +34,14 @@ from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.steps import SLICES_A_STEP, Steps, at_once, in_chunks
 from woodpecker.streaming.core.subscriptions.records import SubscriptionRow
 from woodpecker.streaming.core.tables.archive import Archive
+from woodpecker.streaming.core.tables.holds import Hold, Holder
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.tables.participants import AbortedTxn, ClosedTxn, OpenTxn
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn.records import PendingOffset, Target
 
 MAGIC = b"WPSC"
-FORMAT = 7
+FORMAT = 8
 ROWS_A_STEP = 200
 LARGE_ROW_BYTES = 512 << 10  # the slices of a larger archive are decoded in several steps
 _SLICES_A_ROW = SLICES_A_STEP // ROWS_A_STEP
@@ -95,6 +97,8 @@ class _Fold(msgspec.Struct, array_like=True):
     ceded: tuple[Cession, ...] = ()
     promoted_copies: list[msgspec.Raw] = []
     growths: list[msgspec.Raw] = []
+    holds: list[msgspec.Raw] = []
+    releases: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -123,6 +127,8 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "mirrored_groups": msgspec.msgpack.Decoder(tuple[str, int]).decode,
     "promoted_copies": msgspec.msgpack.Decoder(tuple[int, LastCopy]).decode,
     "growths": msgspec.msgpack.Decoder(tuple[int, tuple[rows.GrowthCut, ...]]).decode,
+    "holds": msgspec.msgpack.Decoder(tuple[tuple[int, Holder], Hold]).decode,
+    "releases": msgspec.msgpack.Decoder(tuple[int, int]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 # The fields that each format stores.
@@ -133,7 +139,8 @@ _NAMES = {
     4: _FIELDS[:33],
     5: _FIELDS[:42],
     6: _FIELDS[:43],
-    7: _FIELDS,
+    7: _FIELDS[:44],
+    8: _FIELDS,
 }
 _decode = msgspec.msgpack.Decoder(_Fold).decode
 _encode = msgspec.msgpack.Encoder().encode
@@ -227,6 +234,8 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
 
 
 def _format_of(fold: Fold) -> int:
+    if fold.holds or fold.releases:
+        return 8
     if fold.growths:
         return 7
     if fold.promoted_copies:

@@ -1,4 +1,4 @@
-"""Copies a channel's subscriptions and queues to its added partitions.
+"""Copies a channel's subscriptions, queues and holds to its added partitions.
 
 ``core/channels/inheritance.py`` has the rules.
 """
@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.streaming import requests
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.coordinator.holds import Holds
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE, Partitions
 from woodpecker.streaming.core.channels import inheritance
@@ -33,6 +34,7 @@ class Inheriting:
         self._catalog = catalog
         self._owners = owners
         self._partitions = partitions
+        self._holds = Holds(catalog, owners)
 
     async def prepare(self, topic: VchannelRecord, count: int) -> None:
         """Give the partitions that no client knows yet exactly the channel's subscriptions."""
@@ -44,6 +46,7 @@ class Inheriting:
             for name in inheritance.outdated(own, wanted):
                 await self._delete(partition, name, own.pop(name))
         await self._fill(added, found, wanted)
+        await self._inherit_holds(topic, added)
 
     async def cover(self, topic: VchannelRecord) -> VchannelRecord:
         """Add the subscriptions that any partition lacks, and return the channel's new record."""
@@ -51,6 +54,7 @@ class Inheriting:
         wanted, found = await self._survey(partitions)
         if wanted:
             await self._fill(partitions, found, wanted)
+        await self._inherit_holds(topic, partitions[topic.covered or 1 :])
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             if before is None or before.vcid != topic.vcid:
@@ -68,6 +72,15 @@ class Inheriting:
             return False
         in_first, in_last = await self._list([topic, last])
         return not in_first.keys() <= in_last.keys()
+
+    async def _inherit_holds(self, topic: VchannelRecord, added: Sequence[VchannelRecord]) -> None:
+        async def has_any(partition: VchannelRecord) -> bool:
+            # Unlike ``ListHolds``, members of the release before answer this.
+            listing = requests.ListCursors(pchannel=partition.pchannel, vcid=partition.vcid)
+            return bool((await self._ask(partition, listing)).holds)
+
+        if any(await in_waves(has_any, [topic, *added], CHANGED_AT_ONCE)):
+            await self._holds.inherit(topic, added)
 
     async def _in_order(self, topic: VchannelRecord, count: int) -> list[VchannelRecord]:
         by_name = {record.name: record for record in (topic, *await self._partitions.of(topic))}

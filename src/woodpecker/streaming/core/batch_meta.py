@@ -16,6 +16,7 @@ from woodpecker.streaming.core.groups.share import ShareRecord
 from woodpecker.streaming.core.queues.records import QueueRecord
 from woodpecker.streaming.core.splits.records import Cede, SharedBytes
 from woodpecker.streaming.core.subscriptions.records import SubscriptionRecord
+from woodpecker.streaming.core.tables.holds import ChangeHold
 from woodpecker.streaming.core.txn.records import TxnRecord
 
 NO_TXN = -1
@@ -266,6 +267,7 @@ Body = (
     | QueueRecord
     | ShareRecord
     | SubscriptionRecord
+    | ChangeHold
     | Cede
     | SharedBytes
 )  # fmt: skip

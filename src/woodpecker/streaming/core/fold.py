@@ -69,6 +69,7 @@ from woodpecker.streaming.core.tables.channels import (
     Vchannel,
 )
 from woodpecker.streaming.core.tables.groups import ConsumerGroupTable, GroupTable, ShareGroupTable
+from woodpecker.streaming.core.tables.holds import ChangeHold, HoldTable, ReleaseTable
 from woodpecker.streaming.core.tables.kafka_producers import KafkaProducerTable
 from woodpecker.streaming.core.tables.mirrors import (
     LastCopy,
@@ -98,7 +99,7 @@ __all__ = ["Fold", "Mismatch", "Result", "Session", "Txn", "TxnOutcome", "Vchann
 SHARED_TABLES = ("sessions", "archive_objects")
 
 _GroupRecord = kinds.Commit | kinds.Rebalance | kinds.Forget
-_ConsumerRecord = QueueRecord | SubscriptionRecord | ShareRecord
+_ConsumerRecord = QueueRecord | SubscriptionRecord | ShareRecord | ChangeHold
 
 
 class Mismatch(Corrupt):
@@ -160,6 +161,8 @@ class Fold:
     mirrored_groups: MirroredGroupTable = field(default_factory=MirroredGroupTable)
     promoted_copies: PromotedCopyTable = field(default_factory=PromotedCopyTable)
     growths: GrowthTable = field(default_factory=GrowthTable)
+    holds: HoldTable = field(default_factory=HoldTable)
+    releases: ReleaseTable = field(default_factory=ReleaseTable)
 
     @property
     def low(self) -> int:
@@ -338,6 +341,8 @@ class Fold:
             self.queues.apply(body, meta.tick, self.vchannels)
         elif isinstance(body, SubscriptionRecord):
             self.subscriptions.apply(body, meta.end, self.vchannels)
+        elif isinstance(body, ChangeHold):
+            self.holds.apply(body, meta.seq, self.releases, self.vchannels)
         else:
             self.share_groups.apply(body)
 
@@ -411,6 +416,8 @@ class Fold:
         self.policies.pop(vcid, None)
         self.queues.drop_channel(vcid)
         self.subscriptions.drop_channel(vcid)
+        self.holds.drop_channel(vcid)
+        self.releases.pop(vcid, None)
         self.uncopied.pop(vcid, None)
         self.archive_objects.drop_slices(self.archives.of(vcid).slices, tick)
         self.archives.pop(vcid, None)

@@ -20,6 +20,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests.holds import CheckPositions
 from woodpecker.streaming.work_frames import OpenShared
 
 _KNOWN_TOPICS = 100_000
@@ -150,6 +151,8 @@ class ChannelAuthorizer:
                 if refusal is not None and refusal.kind is ErrorCode.DENIED:
                     # A principal that can see the channel, such as a writer, may ask for its end.
                     refusal = None
+            case CheckPositions(vcid=vcid):
+                refusal = self.problem(Action.READ, fold, vcid)
             case requests.ListCursors(vcid=vcid):
                 refusal = (
                     self.problem(Action.READ, fold, vcid)

@@ -1,4 +1,4 @@
-"""Finds the subscriptions and queues that keep messages from being removed.
+"""Finds the subscriptions, queues and replicas that keep messages from being removed.
 
 [C1031] Their holds never end by themselves, so the leader reports who holds back the most.
 
@@ -15,6 +15,7 @@ from contextlib import suppress
 from woodpecker.streaming.core.archive.expiry import held_bytes, removed_end_of
 from woodpecker.streaming.core.batch_meta import Cut, Trim
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.tables.holds import PREFIX
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.frames import RetentionHolder
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -31,18 +32,24 @@ async def find_holders(leader: PchannelLeader) -> list[RetentionHolder]:
 
     The subscriptions must be loaded. Raises: Refused.
     """
-    fold, held = leader.sequencer.fold, Counter[tuple[str, str]]()
-    firsts: dict[tuple[int, str], Position | int] = {**leader.subscriptions.all_positions()}
-    firsts |= {key: row.first for key, row in fold.queues.items() if row.settings.holds}
-    for number, ((vcid, name), first) in enumerate(firsts.items(), 1):
+    fold, held = leader.sequencer.fold, Counter[tuple[str, str, str]]()
+    firsts: list[tuple[tuple[int, str], str, Position | int]] = [
+        *((key, "", done) for key, done in leader.subscriptions.all_positions().items()),
+        *((key, "", row.first) for key, row in fold.queues.items() if row.settings.holds),
+        *(
+            ((vcid, PREFIX + who), who, row.position)
+            for (vcid, (who, _)), row in fold.holds.items()
+        ),
+    ]
+    for number, ((vcid, name), replica, first) in enumerate(firsts, 1):
         if number % HOLDERS_A_TURN == 0:
             await leader.runtime.sleep_ms(0)
         now_us = leader.sequencer.age_clock_us
         if size_bytes := held_bytes(fold, vcid, first, earliest=leader.earliest, now_us=now_us):
-            held[(await source_of(leader, vcid, name)).channel, name] += size_bytes
+            held[(await source_of(leader, vcid, name)).channel, name, replica] += size_bytes
     return [
-        RetentionHolder(channel=channel, subscription=name, size_bytes=size_bytes)
-        for (channel, name), size_bytes in held.most_common()
+        RetentionHolder(channel=channel, subscription=name, size_bytes=size_bytes, replica=replica)
+        for (channel, name, replica), size_bytes in held.most_common()
     ]
 
 
@@ -74,6 +81,14 @@ async def check_holds(
         return
     await leader.subscriptions.load()
     names, removed_end = queues_behind(), Position(*removed_end_of(record))
+    replicas = [name for (name, _), at in fold.holds.of(vcid).items() if at < removed_end]
+    if replicas and removes_messages(leader, vcid, record):
+        text = (
+            f"replica {min(replicas)!r} still needs some of these messages, so none was removed: "
+            "let it save newer snapshots, delete it with `woodpecker replica delete`, or use "
+            "`woodpecker channel trim --force`"
+        )
+        raise Refused(Refusal(kind=ErrorCode.CONDITION, message=text))
     lowest = leader.subscriptions.lowest(vcid)
     if lowest is not None and lowest < removed_end:
         positions = leader.subscriptions.positions.of(vcid).items()

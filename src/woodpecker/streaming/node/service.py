@@ -41,6 +41,7 @@ from woodpecker.streaming.node.forwarding.children import Children, Hello, MapFo
 from woodpecker.streaming.node.forwarding.outcomes import find_outcome
 from woodpecker.streaming.node.forwarding.producers import ForwardingProduce
 from woodpecker.streaming.node.forwarding.readers import ForwardingConsume, ForwardingWork
+from woodpecker.streaming.node.holds import check_positions, list_holds, set_hold
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.streaming.node.mirror.groups import GroupRequests
@@ -83,6 +84,7 @@ from woodpecker.streaming.reachability import LinkProbe
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, RestoreShareGroup
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
+from woodpecker.streaming.requests.holds import CheckPositions, ListHolds, SetHold
 from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroups, PartitionRequest
 from woodpecker.streaming.requests.splits import SplitLog
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
@@ -102,6 +104,9 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     requests.DeleteCursor: delete_cursor,
     requests.GetCommitted: committed,
     requests.Roll: roll,
+    CheckPositions: check_positions,
+    ListHolds: list_holds,
+    SetHold: set_hold,
     ConfigureShareGroup: configure_share_group,
     ListEnds: list_ends,
     PauseLog: pause_log,

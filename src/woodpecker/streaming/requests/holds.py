@@ -14,7 +14,7 @@ MOST_POSITIONS = 1_000  # in one ``CheckPositions``
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListHolds(Request["HoldList"]):
-    """Asks for the holds of the replicas in a partition. Whoever may read it may ask."""
+    """Asks for the holds of the replicas in a partition. Only members may send it."""
 
     pchannel: str
     vcid: int

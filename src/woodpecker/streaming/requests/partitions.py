@@ -9,6 +9,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.values import ANYTHING, GrowthCut, Position, Start, Where
 from woodpecker.streaming.requests.base import Done, Request
+from woodpecker.streaming.requests.holds import ReplicaHold
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -119,9 +120,10 @@ class ListCursors(Request["CursorList"]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CursorList:
-    """Cursors by (vcid, name)."""
+    """Cursors by (vcid, name). ``holds``: what else limits a trim, if one vchannel was asked for."""
 
     cursors: Sequence[CursorState]
+    holds: Sequence[ReplicaHold] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

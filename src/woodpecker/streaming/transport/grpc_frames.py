@@ -49,6 +49,7 @@ from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import broadcasts as broadcast_requests
 from woodpecker.streaming.requests import cluster as cluster_requests
 from woodpecker.streaming.requests import groups as group_requests
+from woodpecker.streaming.requests import holds as hold_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
 from woodpecker.streaming.requests import partitions as partition_requests
@@ -86,6 +87,7 @@ ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
     "Disposition": (Disposition, None),
     "StartForm": (StartForm, None),
     "EndForm": (EndForm, None),
+    "Fit": (hold_requests.Fit, None),
     "RefusalClass": (ErrorCode, ErrorCode.UNKNOWN),  # for a code from a newer server
 }
 JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
@@ -184,6 +186,7 @@ def _named() -> dict[str, type[Any]]:
             split_requests,
             backup_requests,
             group_requests,
+            hold_requests,
             broadcast_requests,
         )
         for kind in vars(module).values()

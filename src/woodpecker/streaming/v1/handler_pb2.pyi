@@ -1,11 +1,27 @@
 from woodpecker.streaming.v1 import values_pb2 as _values_pb2
 from woodpecker.streaming.v1 import work_pb2 as _work_pb2
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class Fit(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    FIT_UNSPECIFIED: _ClassVar[Fit]
+    FIT_CONTINUES: _ClassVar[Fit]
+    FIT_TRIMMED: _ClassVar[Fit]
+    FIT_LACKS_TOMBSTONE: _ClassVar[Fit]
+    FIT_CUT_OFF: _ClassVar[Fit]
+    FIT_FOREIGN: _ClassVar[Fit]
+FIT_UNSPECIFIED: Fit
+FIT_CONTINUES: Fit
+FIT_TRIMMED: Fit
+FIT_LACKS_TOMBSTONE: Fit
+FIT_CUT_OFF: Fit
+FIT_FOREIGN: Fit
 
 class ProduceUp(_message.Message):
     __slots__ = ("produce_hello", "attach", "batch", "keep_alive", "close", "required")
@@ -571,10 +587,12 @@ class ListCursorsRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
 
 class CursorList(_message.Message):
-    __slots__ = ("cursors",)
+    __slots__ = ("cursors", "holds")
     CURSORS_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
     cursors: _containers.RepeatedCompositeFieldContainer[CursorState]
-    def __init__(self, cursors: _Optional[_Iterable[_Union[CursorState, _Mapping]]] = ...) -> None: ...
+    holds: _containers.RepeatedCompositeFieldContainer[_values_pb2.ReplicaHold]
+    def __init__(self, cursors: _Optional[_Iterable[_Union[CursorState, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[_values_pb2.ReplicaHold, _Mapping]]] = ...) -> None: ...
 
 class DeleteCursorRequest(_message.Message):
     __slots__ = ("pchannel", "vcid", "cursor")
@@ -613,3 +631,39 @@ class CommittedOffset(_message.Message):
     leader_epoch: int
     metadata: str
     def __init__(self, vcid: _Optional[int] = ..., offset: _Optional[int] = ..., leader_epoch: _Optional[int] = ..., metadata: _Optional[str] = ...) -> None: ...
+
+class CheckPositionsRequest(_message.Message):
+    __slots__ = ("pchannel", "vcid", "positions")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    POSITIONS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    vcid: int
+    positions: _containers.RepeatedCompositeFieldContainer[StatePosition]
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., positions: _Optional[_Iterable[_Union[StatePosition, _Mapping]]] = ...) -> None: ...
+
+class StatePosition(_message.Message):
+    __slots__ = ("position", "origin", "tombstones_end")
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    TOMBSTONES_END_FIELD_NUMBER: _ClassVar[int]
+    position: _values_pb2.Position
+    origin: _values_pb2.PartitionId
+    tombstones_end: _values_pb2.Position
+    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., origin: _Optional[_Union[_values_pb2.PartitionId, _Mapping]] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
+
+class PositionVerdict(_message.Message):
+    __slots__ = ("fit", "message", "earliest")
+    FIT_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    EARLIEST_FIELD_NUMBER: _ClassVar[int]
+    fit: Fit
+    message: str
+    earliest: int
+    def __init__(self, fit: _Optional[_Union[Fit, str]] = ..., message: _Optional[str] = ..., earliest: _Optional[int] = ...) -> None: ...
+
+class PositionVerdicts(_message.Message):
+    __slots__ = ("verdicts",)
+    VERDICTS_FIELD_NUMBER: _ClassVar[int]
+    verdicts: _containers.RepeatedCompositeFieldContainer[PositionVerdict]
+    def __init__(self, verdicts: _Optional[_Iterable[_Union[PositionVerdict, _Mapping]]] = ...) -> None: ...

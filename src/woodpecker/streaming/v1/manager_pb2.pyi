@@ -261,14 +261,16 @@ class DiskStatus(_message.Message):
     def __init__(self, directory: _Optional[str] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., retained_bytes: _Optional[int] = ..., copying_bytes: _Optional[int] = ..., deleting_bytes: _Optional[int] = ..., limit_bytes: _Optional[int] = ...) -> None: ...
 
 class RetentionHolder(_message.Message):
-    __slots__ = ("channel", "subscription", "size_bytes")
+    __slots__ = ("channel", "subscription", "size_bytes", "replica")
     CHANNEL_FIELD_NUMBER: _ClassVar[int]
     SUBSCRIPTION_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
     channel: str
     subscription: str
     size_bytes: int
-    def __init__(self, channel: _Optional[str] = ..., subscription: _Optional[str] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    replica: str
+    def __init__(self, channel: _Optional[str] = ..., subscription: _Optional[str] = ..., size_bytes: _Optional[int] = ..., replica: _Optional[str] = ...) -> None: ...
 
 class PchannelStatus(_message.Message):
     __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision", "slowed_channels", "slowed_count", "slowed_bytes_s", "slowed_by_disk", "disk", "holders")
@@ -603,3 +605,37 @@ class RestoreShareGroupRequest(_message.Message):
     applied: _containers.RepeatedCompositeFieldContainer[ShareSetting]
     settings: _containers.RepeatedCompositeFieldContainer[ShareSetting]
     def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., topic: _Optional[str] = ..., first_vcid: _Optional[int] = ..., partitions: _Optional[int] = ..., applied: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., settings: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ...) -> None: ...
+
+class ListHoldsRequest(_message.Message):
+    __slots__ = ("pchannel", "vcid")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    vcid: int
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
+
+class HoldList(_message.Message):
+    __slots__ = ("holds", "seen")
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
+    holds: _containers.RepeatedCompositeFieldContainer[_values_pb2.ReplicaHold]
+    seen: int
+    def __init__(self, holds: _Optional[_Iterable[_Union[_values_pb2.ReplicaHold, _Mapping]]] = ..., seen: _Optional[int] = ...) -> None: ...
+
+class SetHoldRequest(_message.Message):
+    __slots__ = ("pchannel", "vcid", "replica", "is_whole", "seen", "position", "trim")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
+    IS_WHOLE_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    TRIM_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    vcid: int
+    replica: str
+    is_whole: bool
+    seen: int
+    position: _values_pb2.Position
+    trim: bool
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., replica: _Optional[str] = ..., is_whole: bool = ..., seen: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., trim: bool = ...) -> None: ...

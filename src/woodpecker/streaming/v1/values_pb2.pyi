@@ -214,3 +214,13 @@ class Done(_message.Message):
 class Close(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class ReplicaHold(_message.Message):
+    __slots__ = ("replica", "is_whole", "position")
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
+    IS_WHOLE_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    replica: str
+    is_whole: bool
+    position: Position
+    def __init__(self, replica: _Optional[str] = ..., is_whole: bool = ..., position: _Optional[_Union[Position, _Mapping]] = ...) -> None: ...

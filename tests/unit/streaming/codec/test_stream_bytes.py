@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from tests.compatibility.golden import (
     group_samples,
     growth_samples,
+    hold_samples,
     mirror_samples,
     queue_samples,
     share_samples,
@@ -120,6 +121,7 @@ COLUMNS = [
     *mirror_samples.REVERT_COLUMNS,
     *split_samples.COLUMNS,
     *growth_samples.COLUMNS,
+    *hold_samples.COLUMNS,
 ]
 
 

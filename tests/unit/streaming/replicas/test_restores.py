@@ -71,3 +71,24 @@ async def test_a_reader_catches_up_only_if_the_restore_kept_its_place(
             else:
                 async with db.rows.consume() as other:
                     await reader.catch_up((await anext(other)).position.after())
+
+
+@on_virtual_time
+async def test_a_reader_notices_a_restore_that_closely_follows_another(tmp_path):
+    async with (
+        wp.connect("memory://", runtime=VirtualRuntime()) as store,
+        (address := Address(store)).connect() as client,
+    ):
+        async with served(store, address, partitions=1) as db:
+            await send(db.rows, "a")
+            await back_up(store, tmp_path)
+        async with restored(store, tmp_path) as first, served(first, address) as db:
+            lost = await send(db.rows, *LOST)
+            reader = (await client.open_channel("rows")).consume(credit_bytes=1)
+            for _ in LOST:
+                await anext(reader)
+        await asyncio.sleep(10)
+        async with restored(store, tmp_path) as second, served(second, address) as db, reader:
+            assert 0 < (await send(db.rows, "b")).term - lost.term < 100
+            with pytest.raises(wp.OutOfRange, match="restored from a backup"):
+                await reader.catch_up()

@@ -21,7 +21,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.streaming.core.access.quotas import QUOTA
-from woodpecker.streaming.core.refusals import FOREIGN, ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import CUT_OFF, FOREIGN, ErrorCode, Refusal
 
 _CONSUMER_WORDS = re.compile(r"^(consuming: )?(channel '[^']*': )?|(; |: con(tinue|nect) ).*")
 # Somebody else may do it.
@@ -44,6 +44,10 @@ class ForeignPosition(OutOfRange, InvalidRequest):
     """The position is another partition's. Older versions mostly raised ``OutOfRange`` for that."""
 
 
+class CutOffPosition(OutOfRange):
+    """The position is not in the channel's history, usually because of a restore [C1143]."""
+
+
 def as_error(refusal: Refusal, what: str) -> WoodpeckerError:
     """Of something that was certainly not done, or changes nothing when it is done twice."""
     text = f"{what}: {refusal.message}"
@@ -59,7 +63,8 @@ def as_error(refusal: Refusal, what: str) -> WoodpeckerError:
         case ErrorCode.CONDITION:
             return Conflict(text, actual=refusal.actual)
         case ErrorCode.OUT_OF_RANGE:
-            return OutOfRange(text, earliest=refusal.earliest)
+            kind = CutOffPosition if refusal.reason == CUT_OFF else OutOfRange
+            return kind(text, earliest=refusal.earliest)
     return _PLAIN.get(refusal.kind, Unavailable)(text)
 
 

@@ -11,7 +11,6 @@ from copy import copy
 
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.layout import Layout
-from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP
 from woodpecker.streaming.core.values import Position
 
 TIMEOUT_MAX_S = 7 * 86_400
@@ -54,15 +53,14 @@ async def catch_up(
 def may_be_cut_off(position: Position, point: Position) -> bool:
     """Whether a restore may lie between a reader's position and a point that it has passed [C880].
 
-    The restored log uses seqs again, so only the leader can tell whether the position counts.
+    The restored log uses seqs again under a higher term. Only the leader can tell that from a
+    failover [C1143].
     """
     if position == Position(0):
         return False
     # A position that an older release stored for a broadcast has no term.
     # But ticks never decrease within one history.
-    return (
-        point.term - position.term >= LEAST_TERM_JUMP if point.term else point.tick > position.tick
-    )
+    return point.term > position.term if point.term else point.tick > position.tick
 
 
 class Reached:

@@ -10,7 +10,7 @@ from functools import partial
 from woodpecker.base.runtime.retry import with_retries
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Conflict, Fenced, NotFound, OutOfRange, Unavailable, WoodpeckerError
-from woodpecker.streaming.client.connection.failures import without_advice
+from woodpecker.streaming.client.connection.failures import CutOffPosition, without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout
@@ -33,9 +33,6 @@ from woodpecker.tables.arrow.rows import BATCH_BYTES, BATCH_ROWS, Rows
 from woodpecker.tables.iceberg.core.gaps import Gap, Kind
 from woodpecker.tables.iceberg.core.names import table_of
 from woodpecker.tables.iceberg.core.progress import PartitionPosition, misses_tombstone
-
-# Only its text tells this refusal of ``core/backup/history.py`` from that of a trim.
-_CUT_OFF = "is not in the part that was kept"
 
 
 class ChannelTopic:
@@ -273,7 +270,9 @@ def _for_sink(error: WoodpeckerError) -> WoodpeckerError:
     reason = without_advice(error)
     if error.earliest is None or error.earliest < 0:
         return OutOfRange(reason)
-    return Gap(Kind.RESTORE if _CUT_OFF in str(error) else Kind.TRIM, reason, error.earliest)
+    return Gap(
+        Kind.RESTORE if isinstance(error, CutOffPosition) else Kind.TRIM, reason, error.earliest
+    )
 
 
 def _is_full(gathered: Gathered, *, is_within_batch: bool) -> bool:

@@ -33,6 +33,7 @@ from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.requests import (
     AppendControl,
     CommitCursor,
+    CursorList,
     CursorState,
     DeleteCursor,
     GetReadPoint,
@@ -152,8 +153,12 @@ class SubscriptionAdmin:
 
     async def states(self) -> Sequence[CursorState]:
         """Return the cursor records of all subscriptions, sorted by name."""
+        return (await self.listed()).cursors
+
+    async def listed(self) -> CursorList:
+        """Return those records, and the holds of the replicas."""
         request = ListCursors(pchannel=self._info.pchannel, vcid=self._info.vcid)
-        return (await ask_owner(self._env, self._info.pchannel, request, self._what)).cursors
+        return await ask_owner(self._env, self._info.pchannel, request, self._what)
 
     async def lag(self, name: str, count_for_s: float) -> Lag:
         """Count the backlog of a subscription, stopping after ``count_for_s`` seconds."""

@@ -161,6 +161,8 @@ def add_partition(
     for key in source.subscriptions.keys_of(old):
         if key[1] not in without:
             fold.subscriptions.put((vcid, key[1]), source.subscriptions[key])
+    for _, holder in source.holds.keys_of(old):
+        fold.holds.put((vcid, holder), source.holds[old, holder])
     if source_of(topic.attributes) is not None:
         fold.mirrors[vcid] = source.mirrors.get(old, LastCopy())
     elif former_source_of(topic.attributes) is not None and old in source.promotions:

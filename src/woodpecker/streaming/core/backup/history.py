@@ -9,6 +9,8 @@ Such a log uses seqs and offsets a second time. The position where it continued 
   partition up to the end that was restored.
 - [C805] The restores of older versions noted no originals, so such a copy accepts every position
   that may be of its original.
+- [C1143] Only a leader tells a trim from a restore. It goes by the recorded forks, and names the
+  cause in a field of its answer. Clients know only that positions of one term share a history.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from collections.abc import Iterable
 from dataclasses import field
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.refusals import FOREIGN, ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import CUT_OFF, FOREIGN, ErrorCode, Refusal
 from woodpecker.streaming.core.values import PartitionId, Position
 
 # Kafka's leader epochs have 31 bits, which is enough for the seconds from 2023 to 2091.
@@ -81,7 +83,7 @@ def of_no_leader(term: int, leader_term: int) -> Refusal:
         f"{leader_term}, so it belongs to another channel, perhaps a deleted one with the same "
         "name: start at 'earliest', 'latest' or a time"
     )
-    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text)
+    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, reason=CUT_OFF)
 
 
 def of_later_copy(term: int, leader_term: int) -> Refusal | None:
@@ -92,7 +94,7 @@ def of_later_copy(term: int, leader_term: int) -> Refusal | None:
         "that position belongs to a copy of this store that was restored from a backup: "
         "connect to that copy, or start at 'earliest', 'latest' or a time"
     )
-    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text)
+    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, reason=CUT_OFF)
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,4 +168,4 @@ def _refusal(position: Position, fork: Fork, advice: str, resume: int) -> Refusa
         f"position {position.seq}.{position.index} dates from before this channel's log {event}, "
         f"and is not in the part that was kept: {advice}"
     )
-    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=resume)
+    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=resume, reason=CUT_OFF)

@@ -52,6 +52,11 @@ class ChannelStart(Struct, frozen=True, kw_only=True):
         )
 
 
+def lacks_tombstone(at: Position, needed_from: Position, removed_end: tuple[int, int]) -> bool:
+    """Whether a state at a position needs a tombstone below the end of the removed ones [C883]."""
+    return max(at, needed_from) < Position(*removed_end)
+
+
 def channel_in(fold: Fold, vcid: int) -> Vchannel:
     """Return a channel. Raises: Refused (GONE or MOVED)."""
     channel = fold.vchannels.get(vcid)

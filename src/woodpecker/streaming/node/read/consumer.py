@@ -28,7 +28,6 @@ from msgspec import structs
 from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import OutOfRange, WoodpeckerError
-from woodpecker.log.rules.channel_snapshots import SnapshotPosition, lacks_tombstone
 from woodpecker.observability.names import Counter
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
@@ -36,7 +35,7 @@ from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.batch_meta import BatchMeta, Grow, TxnRecords
 from woodpecker.streaming.core.read.assembly import Delivery, without_content
 from woodpecker.streaming.core.read.isolation import Visibility
-from woodpecker.streaming.core.read.start import out_of_range
+from woodpecker.streaming.core.read.start import lacks_tombstone, out_of_range
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, Position, Stop
@@ -683,10 +682,7 @@ class ServedConsumer:
         if (needed := self._wish.needs_tombstones_from) is None:
             return
         removed_end = self._serving.sequencer.fold.archives.of(self.vcid).tombstones_end
-        at = SnapshotPosition(
-            position.seq, position.index, tombstones_end=(needed.seq, needed.index)
-        )
-        if lacks_tombstone(at, removed_end):
+        if lacks_tombstone(position, needed, removed_end):
             text = (
                 f"compaction has removed tombstones between seq {position.seq} and "
                 f"{removed_end[0]} that were not read yet; raise the channel's delete_retention_ms"

@@ -15,7 +15,7 @@ from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.fold import Vchannel
 from woodpecker.streaming.core.read.assembly import read_from
 from woodpecker.streaming.core.read.start import ChannelStart, out_of_range
-from woodpecker.streaming.core.refusals import FOREIGN, ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.refusals import CUT_OFF, FOREIGN, ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import PartitionId, Position, Start, StartForm, Stop
 from woodpecker.streaming.core.write.admission import ceded, gone
 from woodpecker.streaming.node.read.locating import channel_seq_at, low_at, seq_at
@@ -91,7 +91,7 @@ async def begin_of(serving: Serving, vcid: int, start: Start) -> Begin:
         if position.seq > acked:
             text = f"seq {position.seq} is beyond the tail of channel {channel.name!r} ({acked}); "
             text += "start at or before the tail, or at 'latest'"
-            raise Refused(Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text))
+            raise Refused(Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, reason=CUT_OFF))
     channel = await channel_of(serving, vcid)
     kept = await _start_for(serving, vcid, position)
     acked, earliest = serving.sequencer.acked, kept.position.seq

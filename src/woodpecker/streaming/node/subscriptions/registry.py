@@ -23,6 +23,7 @@ from woodpecker.streaming.core.subscriptions.records import (
     SubscriptionsMigrated,
     record_of,
 )
+from woodpecker.streaming.core.tables.holds import ChangeHold
 from woodpecker.streaming.core.values import ANYTHING, Position
 from woodpecker.streaming.node.subscriptions.base import SubscriptionLeader
 from woodpecker.streaming.node.subscriptions.in_cursors import (
@@ -88,7 +89,7 @@ class Subscriptions:
         column = meta.column
         if isinstance(column.body, Delete):
             self.positions.drop_channel(column.vcid)
-        elif isinstance(column.body, SubscriptionRecord):
+        elif isinstance(column.body, SubscriptionRecord | ChangeHold):
             if meta.seq != self._run_end:
                 self._run_start = Position(meta.seq, 0, meta.tick - 1, column.low, column.term)
             self._run_end = meta.end
@@ -113,8 +114,9 @@ class Subscriptions:
                 self._reload_ms = now_ms + self._leader.settings.sweep_interval_ms
 
     def lowest(self, vcid: int) -> Position | None:
-        """Return the position from which a channel's subscriptions hold it [C22]."""
-        return self.positions.lowest(vcid)
+        """Return the position from which a channel's subscriptions and replicas hold it [C22]."""
+        held = [*self._fold.holds.of(vcid).values(), self.positions.lowest(vcid)]
+        return min((position for position in held if position is not None), default=None)
 
     def all_positions(self) -> dict[Key, Position]:
         """Return the position of each subscription."""

@@ -12,6 +12,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.log.rules.channel_snapshots import logs_in
 from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming import requests
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.read.start import channel_in, out_of_range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.subscriptions.cursors import (
@@ -24,6 +25,7 @@ from woodpecker.streaming.core.subscriptions.records import Key
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.starts import begin_of, channel_of
 from woodpecker.streaming.node.serving import Serving
+from woodpecker.streaming.requests.holds import ReplicaHold
 
 
 async def open_cursor(serving: Serving, request: requests.OpenCursor) -> requests.CursorState:
@@ -149,7 +151,18 @@ async def list_cursors(serving: Serving, request: requests.ListCursors) -> reque
     """List the subscriptions of one channel, or of all if vcid is 0."""
     store = await serving.subscriptions.store()
     found = await store.all(request.vcid)
-    return requests.CursorList(cursors=[_answer(key, found[key]) for key in sorted(found)])
+    return requests.CursorList(
+        cursors=[_answer(key, found[key]) for key in sorted(found)],
+        holds=holds_in(serving.sequencer.fold, request.vcid),
+    )
+
+
+def holds_in(fold: Fold, vcid: int) -> list[ReplicaHold]:
+    """Return the holds of the replicas in a partition, sorted by name."""
+    return [
+        ReplicaHold(replica=replica, is_whole=is_whole, position=position)
+        for (replica, is_whole), position in sorted(fold.holds.of(vcid).items())
+    ]
 
 
 async def delete_cursor(serving: Serving, request: requests.DeleteCursor) -> requests.Done:

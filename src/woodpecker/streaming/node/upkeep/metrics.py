@@ -199,6 +199,7 @@ class Counts:
         for name, value in (
             (Gauge.KAFKA_TXN_OLDEST, max(0, now_us - oldest_us) / 1000),
             (Gauge.KAFKA_STORED_GROUPS, len(fold.groups)),
+            (Gauge.STREAM_REPLICA_HOLDS, len(fold.holds)),
             (Gauge.STREAM_RATE_STATE, _MODES[rate.mode]),
             (Gauge.STREAM_TXN_OPEN, len(fold.open)),
             (Gauge.STREAM_TXN_IGNORED, fold.open.ignored),
