@@ -6,7 +6,7 @@ Exceptions of the libraries that Woodpecker uses are always converted to one of 
 
 from __future__ import annotations
 
-from typing import ClassVar, Literal
+from typing import Any, ClassVar, Literal
 
 Outcome = Literal["not_written", "unknown"]
 
@@ -44,18 +44,27 @@ class AlreadyExists(WoodpeckerError):
 class Conflict(WoodpeckerError):
     """A condition of the call did not hold.
 
-    For example, ``expect_seq`` did not match, the ``claim`` of ``Log.open_writer`` was refused, or
-    metadata in the store changed after the client had read it.
+    For example, a key was written after ``unchanged_since``, ``expect_seq`` did not match, the
+    ``claim`` of ``Log.open_writer`` was refused, or metadata changed after the client had read it.
 
     Attributes:
         actual: The value that was found, if it is known. For ``expect_seq`` it is the next seq.
+        position: For ``unchanged_since``, the ``Position`` of the write that came between, or None
+            if that is unknown.
     """
 
     code = "conflict"
 
-    def __init__(self, message: str, *, actual: int | str | None = None) -> None:
+    def __init__(
+        self,
+        message: str,
+        *,
+        actual: int | str | None = None,
+        position: Any = None,  # noqa: ANN401  this layer does not know channels
+    ) -> None:
         super().__init__(message)
         self.actual = actual
+        self.position = position
 
 
 class NotWritten(WoodpeckerError):

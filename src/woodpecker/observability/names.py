@@ -82,6 +82,12 @@ class Counter(Name):
         (),
         "payloads, keys and properties acknowledged to producers",
     )
+    STREAM_CONDITIONS = (
+        "stream_conditions",
+        "calls",
+        ("result",),
+        "conditional writes: written, conflict, or unproven for a conflict without a position",
+    )
     STREAM_PRODUCE_REPEATS = (
         "stream_produce_repeats",
         "batches",
@@ -220,6 +226,12 @@ class Gauge(Name):
         "0 to 2",
         ("pchannel",),
         "what producers are told: 0 no limit, 1 slower, 2 nothing now",
+    )
+    STREAM_RECENT_KEYS = (
+        "stream_recent_keys",
+        "keys",
+        ("pchannel",),
+        "that a leader remembers for conditional writes",
     )
     STREAM_EXTRA_CREDIT = (
         "stream_extra_credit_bytes",

@@ -32,6 +32,7 @@ from woodpecker.streaming.core.values import (
     Stop,
     Where,
 )
+from woodpecker.streaming.core.write.condition_columns import Conditions
 
 # ------------------------------------------------------------------------------ messages in columns
 
@@ -73,6 +74,7 @@ class ProduceReady:
     rate_bytes_s: int = 0  # 0: no limit
     batch_max_bytes: int = 0
     message_max_bytes: int = 0
+    judges_conditions: bool = False  # it knows ``ConditionalBatch``, unlike older versions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,7 +107,7 @@ class Batch(Struct, frozen=True, kw_only=True):
 
     ``txn_number``: of the session's transaction it belongs to; -1: none. ``begin`` with its first batch,
     ``commit`` or ``abort`` with its last; these may have no messages. ``join``: at COMMIT all payloads are
-    joined to one message. ``expect_last``: P1. ``ephemeral``: sequence -1; never written.
+    joined to one message. ``ephemeral``: sequence -1; never written.
     ``divided_by``: unless it is 0, the number of partitions by which its keys were divided [C961].
     """
 
@@ -122,6 +124,28 @@ class Batch(Struct, frozen=True, kw_only=True):
     keep_alive_ms: int = 0  # with begin; 0: the default
     grant_tick: int = -1  # with every batch of an anonymous producer
     divided_by: int = 0
+
+
+class ConditionalBatch(Struct, frozen=True, kw_only=True):
+    """Client: a ``Batch`` outside a transaction, in which some calls have conditions [C1230].
+
+    It is a kind of its own, so that no older version writes it without them.
+    """
+
+    session: int
+    sequence: int
+    vcid: int
+    messages: Messages
+    conditions: Conditions
+    grant_tick: int = -1
+    divided_by: int = 0
+
+    def without_conditions(self) -> Batch:
+        """Return the batch as all other rules see it."""
+        return Batch(
+            session=self.session, sequence=self.sequence, vcid=self.vcid, messages=self.messages,
+            grant_tick=self.grant_tick, divided_by=self.divided_by,
+        )  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,6 +168,19 @@ class Ack(Struct, frozen=True, kw_only=True):
     tick: int
     count: int
     low: int = -1
+
+
+class ConflictAck(Ack, frozen=True, kw_only=True):
+    """Node: the batch is durable without some of its calls. ``count`` messages were written.
+
+    Attributes:
+        conflicts: the numbers of the conditions that did not hold, in ascending order.
+        conflict_seqs, conflict_indexes: the write that came between. A seq of -1 is unknown.
+    """
+
+    conflicts: Sequence[int] = ()
+    conflict_seqs: Sequence[int] = ()
+    conflict_indexes: Sequence[int] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -497,8 +534,19 @@ class Report:
     resend_map: bool = False
 
 
-ProduceUp = ProduceHello | Attach | Batch | KeepAlive | Close
-ProduceDown = ProduceReady | Attached | Ack | BatchRefused | Credit | Rate | Moved | Close | Closed
+ProduceUp = ProduceHello | Attach | Batch | ConditionalBatch | KeepAlive | Close
+ProduceDown = (
+    ProduceReady
+    | Attached
+    | Ack
+    | ConflictAck
+    | BatchRefused
+    | Credit
+    | Rate
+    | Moved
+    | Close
+    | Closed
+)
 ConsumeUp = ConsumeHello | Subscribe | Credit | Unsubscribe | AskProgress | Close
 ConsumeDown = (
     ConsumeReady

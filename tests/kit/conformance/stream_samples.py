@@ -32,6 +32,7 @@ from woodpecker.streaming.core.values import (
     Stop,
     Where,
 )
+from woodpecker.streaming.core.write.condition_columns import Conditions
 from woodpecker.streaming.requests import Request, holds
 from woodpecker.streaming.requests.backup import (
     BeginRestore,
@@ -138,17 +139,51 @@ PRODUCE_UP: tuple[frames.ProduceUp, ...] = (
     ),
     frames.Batch(session=1, sequence=3, vcid=5, messages=NOTHING, txn_number=3, abort=True),
     frames.Batch(session=1, sequence=-1, vcid=5, messages=PLAIN, ephemeral=True),
+    frames.ConditionalBatch(
+        session=1,
+        sequence=4,
+        vcid=5,
+        messages=PLAIN,
+        grant_tick=17,
+        divided_by=3,
+        conditions=Conditions(
+            firsts=(0, 1),
+            counts=(1, 1),
+            seqs=(70, 0),
+            indexes=(1, 0),
+            terms=(3, 0),
+            vcids=(5, 5),
+            created_ticks=(0, 12),
+            read_counts=(-1, 2),
+            reads=(b"ann", b"bob"),
+        ),
+    ),
     frames.KeepAlive(session=1, txn_number=2),
     frames.Close(),
 )
 PRODUCE_DOWN: tuple[frames.ProduceDown, ...] = (
     frames.ProduceReady(
-        credit_bytes=1 << 24, rate_bytes_s=5, batch_max_bytes=1 << 24, message_max_bytes=1 << 26
+        credit_bytes=1 << 24,
+        rate_bytes_s=5,
+        batch_max_bytes=1 << 24,
+        message_max_bytes=1 << 26,
+        judges_conditions=True,
     ),
     frames.Attached(session=1, producer="billing", epoch=4, next_sequence=6, grant_tick=12),
     frames.Attached(session=2, producer="x", epoch=0, next_sequence=0),
     frames.Ack(session=1, sequence=3, seq=70, tick=1_700_000_000_000_001, count=2, low=69),
     frames.Ack(session=1, sequence=-1, seq=-1, tick=-1, count=1),
+    frames.ConflictAck(
+        session=1,
+        sequence=4,
+        seq=72,
+        tick=1_700_000_000_000_003,
+        count=1,
+        low=72,
+        conflicts=(0, 2),
+        conflict_seqs=(71, -1),
+        conflict_indexes=(4, 0),
+    ),
     frames.BatchRefused(session=1, sequence=4, refusal=REFUSAL),
     frames.Credit(size_bytes=1 << 20),
     frames.Rate(rate_bytes_s=-1),

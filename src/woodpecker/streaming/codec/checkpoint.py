@@ -6,7 +6,7 @@ The format is the feature level of the log, up to 5, so that every release that 
 Format 1 ends before ``counted_from``, format 2 ends with ``kept``, format 3 with
 ``consumer_groups``, format 4 with ``share_groups``, and format 5 with ``ceded``. Format 6 is
 written only if ``promoted_copies`` has a row, format 7 only if ``growths`` has one, and format 8
-only if ``holds`` or ``releases`` has one.
+from the first term record at level 11 on.
 
 A full table has a million rows, which takes seconds. ``encoding`` and ``decoding`` therefore work
 in steps of a few milliseconds, and the event loop can do other things in between.
@@ -99,6 +99,8 @@ class _Fold(msgspec.Struct, array_like=True):
     growths: list[msgspec.Raw] = []
     holds: list[msgspec.Raw] = []
     releases: list[msgspec.Raw] = []
+    writes_from: int = -1
+    write_ends: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -120,6 +122,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "consumer_groups": msgspec.msgpack.Decoder(tuple[str, ConsumerGroup]).decode,
     "queues": msgspec.msgpack.Decoder(tuple[tuple[int, str], QueueRow]).decode,
     "share_groups": msgspec.msgpack.Decoder(tuple[str, ShareGroup]).decode,
+    "write_ends": msgspec.msgpack.Decoder(tuple[int, tuple[int, int]]).decode,
     "starts": msgspec.msgpack.Decoder(tuple[int, tuple[int, int]]).decode,
     "subscriptions": msgspec.msgpack.Decoder(tuple[tuple[int, str], SubscriptionRow]).decode,
     "mirrors": msgspec.msgpack.Decoder(tuple[int, LastCopy]).decode,
@@ -234,7 +237,7 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
 
 
 def _format_of(fold: Fold) -> int:
-    if fold.holds or fold.releases:
+    if fold.writes_from >= 0 or fold.holds or fold.releases:
         return 8
     if fold.growths:
         return 7

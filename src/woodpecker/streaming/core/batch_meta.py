@@ -54,6 +54,15 @@ class Data(Struct, frozen=True, kw_only=True):
     type: str = ""  # the type of all messages that have none of their own
 
 
+class JudgedData(Data, frozen=True, kw_only=True):
+    """What is left of a batch in which conditions have failed, with their verdicts [C1236].
+
+    If no message is left, it is hollow and belongs to no channel.
+    """
+
+    conflicts: bytes  # as ``core/write/conditions.py`` packs them
+
+
 class Term(Struct, frozen=True, kw_only=True):
     """Starts a term, under a new leader or again under the same one."""
 

@@ -19,7 +19,7 @@
 9      slices of the archive are joined up to a gigabyte; partial archives
 10     barriers; broadcasts have properties, name their origin, share their appends and may expire;
        journals prove read points
-11     added partitions cut every partition
+11     added partitions cut every partition; conditional writes
 =====  =======================================================================================
 
 A new store begins at the newest level, and the level is never lowered. This version serves stores from
@@ -58,6 +58,8 @@ GROWTH_CUTS = 11
 IDS_IN_LETTERS = 11
 # An older member would take access away without noting that [C1012].
 ACCESS_NOTES = 11
+# An older leader could not read verdicts, and would not note where each partition was last written.
+CONDITIONS = 11
 # An older leader would not know a replica's hold, nor an older coordinator its snapshots.
 REPLICAS = 11
 

@@ -31,6 +31,7 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.features import (
     ARCHIVE,
+    CONDITIONS,
     COPIES_BY_PARTITION,
     COUNTING,
     REVERTS,
@@ -67,6 +68,7 @@ from woodpecker.streaming.core.tables.channels import (
     SizeTable,
     StartTable,
     Vchannel,
+    WriteEndTable,
 )
 from woodpecker.streaming.core.tables.groups import ConsumerGroupTable, GroupTable, ShareGroupTable
 from woodpecker.streaming.core.tables.holds import ChangeHold, HoldTable, ReleaseTable
@@ -119,6 +121,7 @@ class Fold:
         limit: the tick limit of the newest batch.
         counted_from: the seq of the term record with which the counting of Kafka offsets began,
             or -1 if they are not counted yet.
+        writes_from: the seq of the term record from which ``write_ends`` is kept, or -1.
         parent: the pchannel from which this log was split off, or "".
         ceded: what this log has given to its children, oldest first.
     """
@@ -132,6 +135,7 @@ class Fold:
     is_closed: bool = False
     limits: TableLimits = field(default_factory=TableLimits)
     counted_from: int = -1
+    writes_from: int = -1
     parent: str = ""
     ceded: tuple[Cession, ...] = ()
     vchannels: ChannelTable = field(default_factory=ChannelTable)
@@ -163,6 +167,7 @@ class Fold:
     growths: GrowthTable = field(default_factory=GrowthTable)
     holds: HoldTable = field(default_factory=HoldTable)
     releases: ReleaseTable = field(default_factory=ReleaseTable)
+    write_ends: WriteEndTable = field(default_factory=WriteEndTable)
 
     @property
     def low(self) -> int:
@@ -196,6 +201,8 @@ class Fold:
         body = column.body
         if isinstance(body, kinds.Records) and column.offset >= 0:
             self._count(column, body.count, body.newest_ms)
+            if self.writes_from >= 0:
+                self.write_ends[column.vcid] = meta.seq, body.count
             if body.producer >= 0:
                 self.kafka_sessions.add_batch(meta, body, self.limits, self.open_txns)
             if type(body) is not kinds.Records:
@@ -203,7 +210,12 @@ class Fold:
             self._advance(meta, body.size_bytes)
             return
         if column.offset >= 0:
-            self._count(column, delivered(body, meta.count), newest_of(meta))
+            self._count(column, count := delivered(body, meta.count), newest_of(meta))
+            if self.writes_from >= 0:
+                if type(body) is Data and body.txn < 0:
+                    self.write_ends[column.vcid] = meta.seq + count - 1, 1
+                else:
+                    self._note_write(meta, body, count)
         if type(body) is Data:
             self._apply_data(meta, body)
         else:
@@ -233,6 +245,11 @@ class Fold:
         total = self.open.add_batch(meta, body, self.sessions) if body.txn >= 0 else None
         self.sessions.add_result(meta, body, total)
 
+    def _note_write(self, meta: BatchMeta, body: Body, count: int) -> None:
+        if not isinstance(body, txn_records.Marker) or body.is_commit:
+            is_txn = isinstance(body, Data) and body.txn >= 0
+            self.write_ends[meta.column.vcid] = meta.end - 1, count if is_txn else 1
+
     def _count(self, column: StreamColumn, count: int, newest_ms: int) -> None:
         vcid = column.vcid
         self.offsets[vcid] = counted(self.offsets[vcid], count, newest_ms)
@@ -260,6 +277,9 @@ class Fold:
             self.consumer_groups.apply(body, self.groups, meta.tick)
         elif isinstance(body, txn_records.TxnRecord):
             self._apply_txn(meta, body, vcid)
+        elif isinstance(body, kinds.JudgedData):
+            self._apply_data(meta, body)
+            self.sessions.add_conflicts(body)
         else:
             self._apply_control(meta, body, vcid)
 
@@ -393,6 +413,8 @@ class Fold:
         if self.counted_from < 0 and self.features >= COUNTING:
             self.counted_from = meta.seq
             self.offsets.update(self.first_counted(meta.tick))
+        if self.writes_from < 0 and self.features >= CONDITIONS:
+            self.writes_from = meta.seq
         if meta.seq == 0 and self.features >= SUBSCRIPTIONS_IN_LOG:
             # A new log has no cursors to migrate.
             self.subscriptions.subscriptions_from = 0
@@ -408,6 +430,7 @@ class Fold:
         self.kept.pop(vcid, None)
         self.starts.pop(vcid, None)
         self.growths.pop(vcid, None)
+        self.write_ends.pop(vcid, None)
         self.mirrors.pop(vcid, None)
         self.promotions.pop(vcid, None)
         self.promoted_copies.pop(vcid, None)

@@ -62,9 +62,10 @@ class Purpose(StrEnum):
     TRANSFERS = "transfers"
     READ_AHEAD = "read_ahead"
     SESSIONS = "sessions"  # of Kafka's producers
+    RECENT_KEYS = "recent_keys"  # for conditional writes
 
 
-# With all parts full, the budget is exceeded by about two thirds. ``server/memory.py`` leaves room.
+# With all parts full, the budget is exceeded by three quarters. ``server/memory.py`` leaves room.
 SHARES = {
     Purpose.REQUESTS: 1 / 4,
     Purpose.SLOW_REQUESTS: 1 / 32,
@@ -76,6 +77,7 @@ SHARES = {
     Purpose.TRANSFERS: 1 / 4,
     Purpose.READ_AHEAD: 1 / 8,
     Purpose.SESSIONS: 1 / 4,
+    Purpose.RECENT_KEYS: 1 / 16,
 }
 # Without any cache, every reader would fetch the same bytes from the store.
 LEAST_CACHE_SHARE = 1 / 16

@@ -21,7 +21,15 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Gap, Records
+from woodpecker.streaming.core.batch_meta import (
+    BatchMeta,
+    Body,
+    Broadcast,
+    Data,
+    Gap,
+    JudgedData,
+    Records,
+)
 from woodpecker.streaming.core.txn.records import Marker
 
 # A session recognizes repeats of its newest batches, as many as a client can have in flight.
@@ -85,6 +93,8 @@ def delivered(body: Body, entries: int) -> int:
         if not body.commit:
             return 0
         return min(1, body.entries) if body.join else body.entries
+    if type(body) is JudgedData:
+        return 0 if body.hollow else entries
     return entries if isinstance(body, (Broadcast, Marker)) else 0
 
 

@@ -22,7 +22,7 @@ from woodpecker.streaming.core.archive.pacing import most_uploads
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.owner import State
 from woodpecker.streaming.core.features import FIRST, LEVEL
-from woodpecker.streaming.core.memory import Purpose
+from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.slots import Holders
@@ -78,6 +78,7 @@ from woodpecker.streaming.node.unary_requests import (
     roll,
 )
 from woodpecker.streaming.node.write.frame_memory import FrameReservation
+from woodpecker.streaming.node.write.key_tables import KeyMemory
 from woodpecker.streaming.node.write.produce_stream import ProduceStream
 from woodpecker.streaming.ports import Dialer, PublicStream, ReservingStream, Stream
 from woodpecker.streaming.reachability import LinkProbe
@@ -188,11 +189,13 @@ class StreamingNode:
             archive_budget=ArchiveBudget(settings, self.scheduler),
             scheduler=self.scheduler,
             disks=NodeDisks(client.environment.disks, runtime, settings),
+            keys=KeyMemory(part_bytes(settings.budget_bytes, Purpose.RECENT_KEYS)),
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[object, Callable[[], None]] = {}
         self.memory.meters[Purpose.REQUESTS].append(self._queued_bytes)
         self.memory.meters[Purpose.SESSIONS].append(self._context.sessions.held_bytes)
+        self.memory.meters[Purpose.RECENT_KEYS].append(self._context.keys.held_bytes)
         self._billing = Billing(runtime, settings, self._owners, spent)
         self.checkups = self._new_checkups(links)
         self._statuses = Statuses(self._context, self._owners, self._billing, self.checkups)

@@ -24,23 +24,25 @@ FIT_CUT_OFF: Fit
 FIT_FOREIGN: Fit
 
 class ProduceUp(_message.Message):
-    __slots__ = ("produce_hello", "attach", "batch", "keep_alive", "close", "required")
+    __slots__ = ("produce_hello", "attach", "batch", "keep_alive", "close", "conditional_batch", "required")
     PRODUCE_HELLO_FIELD_NUMBER: _ClassVar[int]
     ATTACH_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
     KEEP_ALIVE_FIELD_NUMBER: _ClassVar[int]
     CLOSE_FIELD_NUMBER: _ClassVar[int]
+    CONDITIONAL_BATCH_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_FIELD_NUMBER: _ClassVar[int]
     produce_hello: ProduceHello
     attach: Attach
     batch: Batch
     keep_alive: KeepAlive
     close: _values_pb2.Close
+    conditional_batch: ConditionalBatch
     required: bool
-    def __init__(self, produce_hello: _Optional[_Union[ProduceHello, _Mapping]] = ..., attach: _Optional[_Union[Attach, _Mapping]] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAlive, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., required: bool = ...) -> None: ...
+    def __init__(self, produce_hello: _Optional[_Union[ProduceHello, _Mapping]] = ..., attach: _Optional[_Union[Attach, _Mapping]] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAlive, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., conditional_batch: _Optional[_Union[ConditionalBatch, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class ProduceDown(_message.Message):
-    __slots__ = ("produce_ready", "attached", "ack", "batch_refused", "credit", "rate", "moved", "close", "closed", "required")
+    __slots__ = ("produce_ready", "attached", "ack", "batch_refused", "credit", "rate", "moved", "close", "closed", "conflict_ack", "required")
     PRODUCE_READY_FIELD_NUMBER: _ClassVar[int]
     ATTACHED_FIELD_NUMBER: _ClassVar[int]
     ACK_FIELD_NUMBER: _ClassVar[int]
@@ -50,6 +52,7 @@ class ProduceDown(_message.Message):
     MOVED_FIELD_NUMBER: _ClassVar[int]
     CLOSE_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
+    CONFLICT_ACK_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_FIELD_NUMBER: _ClassVar[int]
     produce_ready: ProduceReady
     attached: Attached
@@ -60,8 +63,9 @@ class ProduceDown(_message.Message):
     moved: Moved
     close: _values_pb2.Close
     closed: Closed
+    conflict_ack: ConflictAck
     required: bool
-    def __init__(self, produce_ready: _Optional[_Union[ProduceReady, _Mapping]] = ..., attached: _Optional[_Union[Attached, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., batch_refused: _Optional[_Union[BatchRefused, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., rate: _Optional[_Union[Rate, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., required: bool = ...) -> None: ...
+    def __init__(self, produce_ready: _Optional[_Union[ProduceReady, _Mapping]] = ..., attached: _Optional[_Union[Attached, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., batch_refused: _Optional[_Union[BatchRefused, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., rate: _Optional[_Union[Rate, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., conflict_ack: _Optional[_Union[ConflictAck, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class ProduceHello(_message.Message):
     __slots__ = ("pchannel", "term", "incarnation", "client", "splits")
@@ -78,16 +82,18 @@ class ProduceHello(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ..., splits: _Optional[int] = ...) -> None: ...
 
 class ProduceReady(_message.Message):
-    __slots__ = ("credit_bytes", "rate_bytes_s", "batch_max_bytes", "message_max_bytes")
+    __slots__ = ("credit_bytes", "rate_bytes_s", "batch_max_bytes", "message_max_bytes", "judges_conditions")
     CREDIT_BYTES_FIELD_NUMBER: _ClassVar[int]
     RATE_BYTES_S_FIELD_NUMBER: _ClassVar[int]
     BATCH_MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    JUDGES_CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     credit_bytes: int
     rate_bytes_s: int
     batch_max_bytes: int
     message_max_bytes: int
-    def __init__(self, credit_bytes: _Optional[int] = ..., rate_bytes_s: _Optional[int] = ..., batch_max_bytes: _Optional[int] = ..., message_max_bytes: _Optional[int] = ...) -> None: ...
+    judges_conditions: bool
+    def __init__(self, credit_bytes: _Optional[int] = ..., rate_bytes_s: _Optional[int] = ..., batch_max_bytes: _Optional[int] = ..., message_max_bytes: _Optional[int] = ..., judges_conditions: bool = ...) -> None: ...
 
 class Attach(_message.Message):
     __slots__ = ("session", "producer", "epoch", "vcid")
@@ -145,6 +151,46 @@ class Batch(_message.Message):
     divided_by: int
     def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., vcid: _Optional[int] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., txn_number: _Optional[int] = ..., begin: bool = ..., commit: bool = ..., abort: bool = ..., join: bool = ..., ephemeral: bool = ..., keep_alive_ms: _Optional[int] = ..., grant_tick: _Optional[int] = ..., divided_by: _Optional[int] = ...) -> None: ...
 
+class ConditionalBatch(_message.Message):
+    __slots__ = ("session", "sequence", "vcid", "messages", "conditions", "grant_tick", "divided_by")
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    GRANT_TICK_FIELD_NUMBER: _ClassVar[int]
+    DIVIDED_BY_FIELD_NUMBER: _ClassVar[int]
+    session: int
+    sequence: int
+    vcid: int
+    messages: _values_pb2.Messages
+    conditions: Conditions
+    grant_tick: int
+    divided_by: int
+    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., vcid: _Optional[int] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., conditions: _Optional[_Union[Conditions, _Mapping]] = ..., grant_tick: _Optional[int] = ..., divided_by: _Optional[int] = ...) -> None: ...
+
+class Conditions(_message.Message):
+    __slots__ = ("firsts", "counts", "seqs", "indexes", "terms", "vcids", "created_ticks", "read_counts", "reads")
+    FIRSTS_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
+    SEQS_FIELD_NUMBER: _ClassVar[int]
+    INDEXES_FIELD_NUMBER: _ClassVar[int]
+    TERMS_FIELD_NUMBER: _ClassVar[int]
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    CREATED_TICKS_FIELD_NUMBER: _ClassVar[int]
+    READ_COUNTS_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
+    firsts: _containers.RepeatedScalarFieldContainer[int]
+    counts: _containers.RepeatedScalarFieldContainer[int]
+    seqs: _containers.RepeatedScalarFieldContainer[int]
+    indexes: _containers.RepeatedScalarFieldContainer[int]
+    terms: _containers.RepeatedScalarFieldContainer[int]
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    created_ticks: _containers.RepeatedScalarFieldContainer[int]
+    read_counts: _containers.RepeatedScalarFieldContainer[int]
+    reads: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, firsts: _Optional[_Iterable[int]] = ..., counts: _Optional[_Iterable[int]] = ..., seqs: _Optional[_Iterable[int]] = ..., indexes: _Optional[_Iterable[int]] = ..., terms: _Optional[_Iterable[int]] = ..., vcids: _Optional[_Iterable[int]] = ..., created_ticks: _Optional[_Iterable[int]] = ..., read_counts: _Optional[_Iterable[int]] = ..., reads: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
 class KeepAlive(_message.Message):
     __slots__ = ("session", "txn_number")
     SESSION_FIELD_NUMBER: _ClassVar[int]
@@ -168,6 +214,28 @@ class Ack(_message.Message):
     count: int
     low: int
     def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., seq: _Optional[int] = ..., tick: _Optional[int] = ..., count: _Optional[int] = ..., low: _Optional[int] = ...) -> None: ...
+
+class ConflictAck(_message.Message):
+    __slots__ = ("session", "sequence", "seq", "tick", "count", "low", "conflicts", "conflict_seqs", "conflict_indexes")
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    SEQ_FIELD_NUMBER: _ClassVar[int]
+    TICK_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    LOW_FIELD_NUMBER: _ClassVar[int]
+    CONFLICTS_FIELD_NUMBER: _ClassVar[int]
+    CONFLICT_SEQS_FIELD_NUMBER: _ClassVar[int]
+    CONFLICT_INDEXES_FIELD_NUMBER: _ClassVar[int]
+    session: int
+    sequence: int
+    seq: int
+    tick: int
+    count: int
+    low: int
+    conflicts: _containers.RepeatedScalarFieldContainer[int]
+    conflict_seqs: _containers.RepeatedScalarFieldContainer[int]
+    conflict_indexes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., seq: _Optional[int] = ..., tick: _Optional[int] = ..., count: _Optional[int] = ..., low: _Optional[int] = ..., conflicts: _Optional[_Iterable[int]] = ..., conflict_seqs: _Optional[_Iterable[int]] = ..., conflict_indexes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class BatchRefused(_message.Message):
     __slots__ = ("session", "sequence", "refusal")

@@ -53,7 +53,7 @@ def as_error(refusal: Refusal, what: str) -> WoodpeckerError:
     text = f"{what}: {refusal.message}"
     if refusal.reason == QUOTA:
         return Overloaded(text)
-    if refusal.reason == FOREIGN:
+    if refusal.reason == FOREIGN and refusal.actual < 0:
         return ForeignPosition(text, earliest=refusal.earliest)
     match refusal.kind:
         case ErrorCode.STALE_PRODUCER | ErrorCode.FENCED:

@@ -2,6 +2,7 @@
 
 A leader refuses a whole batch, and does not say which message is at fault. The calls without
 a key fail if that was the reason. Otherwise the batch is halved, until the invalid call is alone.
+If conditions were the reason, the calls that have such a condition fail.
 """
 
 from __future__ import annotations
@@ -9,29 +10,54 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
+from woodpecker.streaming.client.write.conditions import Call, place_in
 from woodpecker.streaming.client.write.in_flight import NO_TXN, Draft
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import CONDITIONAL, FOREIGN, ErrorCode, Refusal
 from woodpecker.streaming.message_columns import MISSING_KEY
 
 
-def divide(draft: Draft, firsts: list[int], refusal: Refusal) -> list[Sequence[int]] | None:
+def divide(
+    draft: Draft, firsts: list[int], refusal: Refusal, number: int = 0
+) -> list[Sequence[int]] | None:
     """Divide the calls of a refused batch, whose messages begin at the indexes ``firsts``.
+
+    Args:
+        number: that of the partition.
 
     Returns: the indexes of the calls that fail, followed by those of each batch to send instead.
         None means that all calls fail.
     """
     is_shared = len(firsts) > 1 and draft.txn == NO_TXN and not (draft.ephemeral or draft.is_orphan)
-    if not is_shared or refusal.kind is not ErrorCode.INVALID:
+    if not is_shared:
         return None
     calls = range(len(firsts))
+    if draft.conditions and refusal.reason in (CONDITIONAL, FOREIGN):
+        failed = _refused_conditions(draft.conditions, number, refusal)
+        return _by_validity([first not in failed for first in firsts])
+    if refusal.kind is not ErrorCode.INVALID:
+        return None
     if not refusal.reason:
         return [(), calls[: len(calls) // 2], calls[len(calls) // 2 :]]
     if refusal.reason != MISSING_KEY:
         return None  # the other reasons concern the channel or the leader
     has_key = [not isinstance(item, bytes) and bool(item.key) for item in draft.messages]
     is_valid = [all(has_key[first:end]) for first, end in pairwise([*firsts, len(has_key)])]
+    return _by_validity(is_valid)
+
+
+def _refused_conditions(calls: Sequence[Call], number: int, refusal: Refusal) -> set[int]:
+    """Return the index of the first message of each call whose condition was refused."""
+    if refusal.reason == CONDITIONAL:
+        return {first for first, _, _ in calls}
+    origins = [place_in(condition.places, number)[-2:] for _, _, condition in calls]
+    foreign = origins[refusal.actual]
+    return {call[0] for call, origin in zip(calls, origins, strict=True) if origin == foreign}
+
+
+def _by_validity(is_valid: list[bool]) -> list[Sequence[int]] | None:
     if all(is_valid):
         return None
+    calls = range(len(is_valid))
     return [
         [call for call in calls if not is_valid[call]],
         [call for call in calls if is_valid[call]],

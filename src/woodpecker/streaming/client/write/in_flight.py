@@ -39,9 +39,11 @@ from typing import Any
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.connection.failures import ROUTING, WAITING
 from woodpecker.streaming.client.messages import Item, to_columns
+from woodpecker.streaming.client.write.conditions import Call, columns_of
 from woodpecker.streaming.client.write.merging import MergeLimits, traits_of
-from woodpecker.streaming.core.refusals import GROWN, ErrorCode, Refusal
-from woodpecker.streaming.frames import Batch
+from woodpecker.streaming.core.refusals import CONDITIONAL, GROWN, ErrorCode, Refusal
+from woodpecker.streaming.core.values import PartitionId
+from woodpecker.streaming.frames import Batch, ConditionalBatch
 
 CUT_BYTES = 256 << 10  # an open draft closes at this size
 IN_FLIGHT = 16
@@ -76,6 +78,7 @@ class Draft:
     is_submitted: bool = False  # holds a message from ``submit``, whose future may be ignored
     is_orphan: bool = False
     divided_by: int = 0  # the number of partitions that its keys were divided by, if that matters
+    conditions: list[Call] | None = None  # of those of its calls that have one
 
     def takes(self, other: Draft) -> bool:
         """Return whether ``other`` can be merged into this draft."""
@@ -91,6 +94,10 @@ class Draft:
 
     def add(self, other: Draft) -> None:
         """Merge ``other`` into this draft. The caller has checked ``takes``."""
+        if other.conditions:
+            at = len(self.messages)
+            self.conditions = self.conditions or []
+            self.conditions += [(at + first, count, own) for first, count, own in other.conditions]
         self.messages += other.messages
         self.waiters += other.waiters
         self.size_bytes += other.size_bytes
@@ -99,8 +106,22 @@ class Draft:
 
     @property
     def may_merge(self) -> bool:
-        """Whether it was never sent, and is stored outside a transaction [C901]."""
-        return self.sequence < 0 and self.txn == NO_TXN and not self.ephemeral
+        """Whether it was never sent, and is stored outside a transaction and has no conditions [C901]."""
+        return self.sequence < 0 and self.txn == NO_TXN and not (self.ephemeral or self.conditions)
+
+    def conditional_frame(
+        self, session: int, origin: PartitionId, grant_tick: int
+    ) -> ConditionalBatch:
+        """Return the frame in which a draft with conditions is sent."""
+        return ConditionalBatch(
+            session=session,
+            sequence=self.sequence,
+            vcid=origin.vcid,
+            messages=to_columns(self.messages),
+            conditions=columns_of(self.conditions or (), origin.number),
+            divided_by=self.divided_by,
+            grant_tick=grant_tick,
+        )
 
     def frame(self, session: int, vcid: int, grant_tick: int) -> Batch:
         """Return the frame in which this draft is sent."""
@@ -150,7 +171,7 @@ def judge(draft: Draft, refusal: Refusal, *, may_renew: bool) -> BatchVerdict:
         return BatchVerdict.DROP
     if draft.was_cut:
         return BatchVerdict.END
-    if refusal.kind in (
+    if refusal.reason != CONDITIONAL and refusal.kind in (
         ErrorCode.STALE_PRODUCER,
         ErrorCode.EXPIRED,
         ErrorCode.GONE,

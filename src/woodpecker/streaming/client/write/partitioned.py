@@ -17,6 +17,14 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import RETRY_MS, Layout
 from woodpecker.streaming.client.messages import Item, Message, Payload, as_items, as_message
 from woodpecker.streaming.client.wakeup import Wakeup
+from woodpecker.streaming.client.write.conditions import (
+    Condition,
+    Reads,
+    Since,
+    conflict,
+    home_of,
+    may_precede_growth,
+)
 from woodpecker.streaming.client.write.names import fence_other_form, numbered
 from woodpecker.streaming.client.write.producer import Producer, Transaction
 from woodpecker.streaming.client.write.session import ProducerSession
@@ -182,9 +190,18 @@ class PartitionedProducer(Producer):
             await together(Producer._leave, self._parts)  # noqa: SLF001  its own base class
 
     async def send_many(
-        self, messages: Iterable[Payload | Message], *, ephemeral: bool = False
+        self,
+        messages: Iterable[Payload | Message],
+        *,
+        ephemeral: bool = False,
+        unchanged_since: Since | None = None,
+        reads: Reads = (),
     ) -> list[Position]:
         """See ``Producer``. Raises: InvalidRequest: they are of several partitions."""
+        if unchanged_since is not None or reads != ():
+            return await super().send_many(
+                messages, ephemeral=ephemeral, unchanged_since=unchanged_since, reads=reads
+            )
         batch, part = as_items(messages), self._parts[0]
         keys = {None if isinstance(item, bytes) else item.key for item in batch}
         if len(keys) > 1 or None in keys:
@@ -230,6 +247,17 @@ class PartitionedProducer(Producer):
         """Refuse, unless the handle was opened with one partition. Then ``check_atomic`` decides."""
         if self._info.partitions > 1:
             self._layout.require_one(what)
+
+    def _part_with(self, messages: list[Item], condition: Condition) -> Producer:
+        if (count := len(self._parts)) == 1:
+            return self
+        keys = condition.keys_with(messages)
+        home = home_of(keys, condition, count, self._info.name)
+        if home not in condition.places and may_precede_growth(
+            keys, condition, self._layout.partitions[:count]
+        ):
+            raise conflict(self.session.what, None)
+        return self._parts[home]
 
     def _part_for(self, item: Item) -> Producer:
         message = as_message(item)

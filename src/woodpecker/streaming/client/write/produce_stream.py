@@ -21,12 +21,14 @@ from woodpecker.streaming.client.write import merging
 from woodpecker.streaming.client.write.in_flight import CUT_BYTES, RETRY_MS, BatchVerdict, Draft
 from woodpecker.streaming.client.write.session import AttachState, ProducerSession
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.write.condition_columns import BELOW_LEVEL
 from woodpecker.streaming.frames import (
     Ack,
     Attached,
     BatchRefused,
     Close,
     Closed,
+    ConflictAck,
     Credit,
     KeepAlive,
     MapEntry,
@@ -60,6 +62,7 @@ class _Link:
             ready.batch_max_bytes or merging.MOST_BYTES,
             ready.message_max_bytes or merging.MOST_BYTES,
         )
+        self.judges_conditions = ready.judges_conditions
         self.out_bytes = 0
         self.next_at_ms = 0.0  # when the rate allows the next new batch
         # Once this is set, nothing more is sent, and the link only waits for responses.
@@ -285,7 +288,8 @@ class ProduceLane:
             self._dirty[number] = None
             if is_merging:
                 session.merge(draft, self._merge_limits(merged_bytes))
-            return self._launch(link, session, draft, now_ms), None
+            if frame := self._launch(link, session, draft, now_ms):
+                return frame, None
         return None, min(pauses, default=None)
 
     def _may_attach(self, session: ProducerSession, now_ms: float, pauses: list[float]) -> bool:
@@ -314,13 +318,20 @@ class ProduceLane:
 
     def _launch(
         self, link: _Link, session: ProducerSession, draft: Draft, now_ms: float
-    ) -> ProduceUp:
+    ) -> ProduceUp | None:
         if draft.sequence < 0 and link.rate_bytes_s > 0:
             took_ms = draft.size_bytes / link.rate_bytes_s * 1000
             link.next_at_ms = max(now_ms, link.next_at_ms) + took_ms
         session.window.sent(draft)
         link.launched(session.number, draft.size_bytes)
-        return draft.frame(session.number, session.vcid, session.grant_tick)
+        if not draft.conditions:
+            return draft.frame(session.number, session.vcid, session.grant_tick)
+        if link.judges_conditions:
+            return draft.conditional_frame(session.number, session.origin, session.grant_tick)
+        # An older leader would drop the frame without an answer.
+        refused = BatchRefused(session=session.number, sequence=draft.sequence, refusal=BELOW_LEVEL)
+        self._on_refused(link, refused)
+        return None
 
     # --- responses ---
 
@@ -356,7 +367,10 @@ class ProduceLane:
         draft = session.window.on_ack(ack.sequence)
         if draft is not None:
             self._route.worked()
-            session.acknowledge(draft, ack, link.entry.term)
+            if type(ack) is ConflictAck:
+                session.acknowledge_with_conflicts(draft, ack, link.entry.term)
+            else:
+                session.acknowledge(draft, ack, link.entry.term)
             for overtaken in session.window.take_overtaken(draft):
                 text = "an ephemeral message was dropped, because the channel was over its rate"
                 session.fail(overtaken, Overloaded(f"{session.what}: {text}; send more slowly"))

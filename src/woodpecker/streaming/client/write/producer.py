@@ -35,6 +35,7 @@ from woodpecker.streaming.client.messages import (
     as_message,
     checked_size,
 )
+from woodpecker.streaming.client.write.conditions import Condition, Reads, Since, condition_of
 from woodpecker.streaming.client.write.in_flight import NO_TXN
 from woodpecker.streaming.client.write.large import send_large
 from woodpecker.streaming.client.write.produce_stream import ProduceLane
@@ -192,6 +193,8 @@ class Producer:
         properties: PropertyInput | None = None,
         type: str | None = None,
         ephemeral: bool = False,
+        unchanged_since: Since | None = None,
+        reads: Reads = (),
     ) -> Position | Any:  # noqa: ANN401 -- None if ephemeral; other callers need no check for it
         """Send one message, and return its position once it is durable.
 
@@ -205,8 +208,13 @@ class Producer:
                 ``Message`` as the payload.
             ephemeral: Deliver the message only to consumers that are connected now, and do not
                 store it. The call then returns None.
+            unchanged_since: Write the message only if its key has not been written beyond this
+                bookmark, or after the message at this position. The message must be stored, and
+                have at most 4 MiB. You need the permission to read too.
+            reads: Further keys of the same partition that must be unchanged, or ``"all"``.
         Raises:
-            InvalidRequest: The message is invalid.
+            Conflict: A key has changed, or that cannot be ruled out. Nothing was written.
+            InvalidRequest: The message or its condition is invalid.
             NotFound: The channel was deleted.
             NotWritten, Overloaded: The message was not written, although it was retried until the
                 client's ``timeout_s`` ran out.
@@ -219,6 +227,8 @@ class Producer:
             Closed: The producer is not open, or has ended.
         """
         message = self.message(payload, key, properties, type)
+        if unchanged_since is not None or reads != ():
+            return await self._send_if([message], None, unchanged_since, reads, ephemeral=ephemeral)
         if self._route is not None and (other := self._route(message)) is not self:
             return await other.send(message, ephemeral=ephemeral)
         session = self.session
@@ -234,20 +244,34 @@ class Producer:
         assert not isinstance(result, list)
         return result
 
-    async def delete(self, key: Text) -> Position:
+    async def delete(
+        self, key: Text, *, unchanged_since: Since | None = None, reads: Reads = ()
+    ) -> Position:
         """Send a tombstone, which deletes a key in a compacted channel. It works like ``send``."""
-        return await self.send(Message.tombstone(key))
+        return await self.send(Message.tombstone(key), unchanged_since=unchanged_since, reads=reads)
 
     async def send_many(
-        self, messages: Iterable[Payload | Message], *, ephemeral: bool = False
+        self,
+        messages: Iterable[Payload | Message],
+        *,
+        ephemeral: bool = False,
+        unchanged_since: Since | None = None,
+        reads: Reads = (),
     ) -> list[Position]:
         """Send messages atomically, and return their consecutive positions once they are durable.
 
         The batch may hold up to 16 MiB and 100,000 messages. In a channel with several partitions,
         all messages of the batch must have the same key. An ephemeral batch returns an empty list.
-        Errors and cancellation work as in ``send``.
+        Conditions, errors and cancellation work as in ``send``. With ``unchanged_since``, the batch
+        may have several keys of one partition, and 10,000 messages and reads together.
         """
         batch = as_items(messages)
+        if unchanged_since is not None or reads != ():
+            written: list[Position]
+            written = await self._send_if(
+                batch, len(batch), unchanged_since, reads, ephemeral=ephemeral
+            )
+            return written
         session = self.session
         if not batch:
             return []
@@ -265,6 +289,8 @@ class Producer:
         key: Text | None = None,
         properties: PropertyInput | None = None,
         type: str | None = None,
+        unchanged_since: Since | None = None,
+        reads: Reads = (),
     ) -> asyncio.Future[Position]:
         """Queue one message, and return a future that gives its position once it is durable.
 
@@ -280,6 +306,9 @@ class Producer:
                 message.
         """
         message = self.message(payload, key, properties, type)
+        if unchanged_since is not None or reads != ():
+            part, condition = self._conditional([message], unchanged_since, reads)
+            return part._submit(message, condition)  # noqa: SLF001  its own class
         if self._route is not None and (other := self._route(message)) is not self:
             return other.submit(message)
         session = self.session
@@ -290,15 +319,22 @@ class Producer:
             raise InvalidRequest(
                 f"{as_message(message)!r} is too large to be submitted: use send()"
             )
+        return self._submit(message)
+
+    def _submit(self, message: Item, condition: Condition | None = None) -> asyncio.Future[Any]:
+        session = self.session
         size_bytes = self.check_batch([message])
+        if condition is not None:
+            session.check()
+            size_bytes += condition.size_bytes
         if not session.room.take_or_refuse(size_bytes):
             if not self._submissions.is_blocking:
                 text = f"{session.room.taken_bytes} of {session.room.limit_bytes} bytes are queued"
                 raise Overloaded(f"{session.what}: {text}; await ready(), then submit again")
             self._submissions.must_wait = True
             session.room.overdraw(size_bytes)
-        future: asyncio.Future[Any] = self._put(
-            [message], size_bytes, session.divided_by, is_open=True
+        future = self._put(
+            [message], size_bytes, session.divided_by, is_open=True, condition=condition
         )
         session.window.waiting[-1].is_submitted = True
         return future
@@ -389,6 +425,47 @@ class Producer:
         """Internal: sleep on the client's clock."""
         await self._env.runtime.sleep_ms(delay_ms)
 
+    # --- conditions ---
+
+    async def _send_if(
+        self, messages: list[Item], count: int | None, since: Since | None, reads: Reads,
+        *,
+        ephemeral: bool,
+    ) -> Any:  # noqa: ANN401  as ``_put``  # fmt: skip
+        if ephemeral:
+            raise InvalidRequest("an ephemeral message is not stored, so it has no unchanged_since")
+        part, condition = self._conditional(messages, since, reads)
+        session = part.session
+        size_bytes = part.check_batch(messages) + condition.size_bytes
+        divided_by = session.divided_by
+        await session.room.enter(size_bytes)
+        return await part._put(  # noqa: SLF001  its own class
+            messages, size_bytes, divided_by, count=count, is_open=True, condition=condition
+        )
+
+    def _conditional(
+        self, messages: list[Item], since: Since | None, reads: Reads
+    ) -> tuple[Producer, Condition]:
+        """Return the producer and the condition for a call. Raises: InvalidRequest, Conflict."""
+        settings = self._env.settings
+        condition = condition_of(since, reads, len(messages), settings)
+        if not messages:
+            raise InvalidRequest("a call with unchanged_since needs a message to write")
+        if len(messages) == 1 and self._is_large(messages[0]):
+            raise InvalidRequest(
+                f"a message with unchanged_since can have {settings.chunk_from_bytes} bytes: send "
+                "the large one first, and then a small one with the condition that refers to it"
+            )
+        if condition.size_bytes > settings.chunk_from_bytes:
+            raise InvalidRequest(
+                f'the keys in reads exceed {settings.chunk_from_bytes} bytes: use reads="all"'
+            )
+        return self._part_with(messages, condition), condition
+
+    def _part_with(self, messages: list[Item], condition: Condition) -> Producer:
+        """Return the producer of the partition to which a call with a condition belongs."""
+        return self
+
     # --- inside ---
 
     def _is_large(self, item: Item) -> bool:
@@ -404,12 +481,15 @@ class Producer:
         count: int | None = None,
         is_open: bool,
         ephemeral: bool = False,
+        condition: Condition | None = None,
     ) -> asyncio.Future[Result]:
         """Send a draft for which room was taken."""
         session = self._session
         assert session is not None
         draft = session.draft(messages, size_bytes)
         draft.is_open, draft.ephemeral, draft.divided_by = is_open, ephemeral, divided_by
+        if condition is not None:
+            draft.conditions = [(0, len(messages), condition)]
         return session.put(draft, count)
 
 

@@ -22,17 +22,19 @@ from woodpecker.streaming.client.connection.failures import as_error, unknown, u
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item, as_message
 from woodpecker.streaming.client.write.byte_semaphore import ByteSemaphore
+from woodpecker.streaming.client.write.conditions import conflict
 from woodpecker.streaming.client.write.dividing import divide
 from woodpecker.streaming.client.write.in_flight import IN_FLIGHT, NO_TXN, Draft, InFlightWindow
 from woodpecker.streaming.client.write.merging import MOST_BYTES, MergeLimits
 from woodpecker.streaming.core.channels.partitioning import common_partition
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import PartitionId, Position, position_in, positions
-from woodpecker.streaming.frames import Ack, Attach, Attached
+from woodpecker.streaming.frames import Ack, Attach, Attached, ConflictAck
 
 QUEUE_BYTES = 32 << 20
 # The queue grows by as much as a session's credit exceeds this, up to what its batches can hold.
 USUAL_CREDIT_BYTES, USABLE_CREDIT_BYTES = 16 << 20, IN_FLIGHT * MOST_BYTES
+_OUTDATED = -1  # in place of a partition that a call's bookmark is too old to have
 
 Result = Position | list[Position] | None
 
@@ -153,11 +155,16 @@ def _part_of(draft: Draft, calls: list[Waiter], numbers: Sequence[int]) -> Draft
         messages=[], size_bytes=0, deadline_ms=draft.deadline_ms, sequence=draft.sequence,
         is_submitted=draft.is_submitted, ephemeral=draft.ephemeral, divided_by=draft.divided_by,
     )  # fmt: skip
+    conditions = {first: own for first, _, own in draft.conditions or ()}
     for number in numbers:
         call = calls[number]
+        if own := conditions.get(call.first):
+            part.conditions = part.conditions or []
+            part.conditions.append((len(part.messages), call.count or 1, own))
+            part.size_bytes += own.size_bytes
         part.waiters.append(Waiter(call.future, len(part.messages), call.count))
         part.messages += draft.messages[call.first : call.first + (call.count or 1)]
-    part.size_bytes = sum(as_message(item).size_bytes for item in part.messages)
+    part.size_bytes += sum(as_message(item).size_bytes for item in part.messages)
     return part
 
 
@@ -319,15 +326,24 @@ class ProducerSession:
         waiters = list(_unmerged(draft.waiters))
         calls = [waiter for waiter in waiters if isinstance(waiter, Waiter)]
         numbers = defaultdict[int | None, list[int]](list)
+        conditions = {first: own for first, _, own in draft.conditions or ()}
         for at, call in enumerate(calls):
             items = draft.messages[call.first : call.first + (call.count or 1)]
-            keys = (item.key for item in items if not isinstance(item, bytes))
-            numbers[common_partition(keys, count, number)].append(at)
+            if (own := conditions.get(call.first)) is None:
+                keys = (item.key for item in items if not isinstance(item, bytes))
+                home = common_partition(keys, count, number)
+            else:
+                home = common_partition(own.keys_with(items), count, number)
+                if home not in (None, number, *own.places):
+                    home = _OUTDATED
+            numbers[home].append(at)
         parts = {home: _part_of(draft, calls, some) for home, some in numbers.items()}
         for flush in waiters:
             if isinstance(flush, Flush):
                 flush.follow(list(parts.values()))
                 flush.forget_one()
+        if _OUTDATED in parts:
+            self.fail(parts.pop(_OUTDATED), conflict(self.what, None))
         if None in parts:
             text = (
                 f"{self.what} has grown to {count} partitions, so the keys of this batch no longer "
@@ -457,6 +473,29 @@ class ProducerSession:
         for waiter in draft.waiters:
             waiter.resolve(draft, ack, term, self.origin)
 
+    def acknowledge_with_conflicts(self, draft: Draft, ack: ConflictAck, term: int) -> None:
+        """Fail the calls of an acknowledged draft that were not written, and resolve the others."""
+        if draft.is_orphan:
+            return
+        self.room.leave(draft.size_bytes)
+        calls, origin, skipped = draft.conditions or (), self.origin, 0
+        causes = {
+            calls[number][0]: position_in(origin, seq, index, -1, -1, term) if seq >= 0 else None
+            for number, seq, index in zip(
+                ack.conflicts, ack.conflict_seqs, ack.conflict_indexes, strict=True
+            )
+        }
+        for waiter in _unmerged(draft.waiters):
+            if isinstance(waiter, Flush):
+                waiter.forget_one()
+            elif waiter.first in causes:
+                skipped += waiter.count or 1
+                error = conflict(self.what, causes[waiter.first])
+                waiter.fail(error, self.submissions if draft.is_submitted else None)
+            else:
+                waiter.first -= skipped
+                waiter.resolve(draft, ack, term, origin)
+
     def fail(self, draft: Draft, error: WoodpeckerError) -> None:
         """Release the bytes of a draft that was removed from the window, and fail its waiters."""
         if not draft.is_orphan:
@@ -467,7 +506,7 @@ class ProducerSession:
         error = as_error(refusal, self.what)
         waiters = list(_unmerged(draft.waiters))
         calls = [waiter for waiter in waiters if isinstance(waiter, Waiter)]
-        division = divide(draft, [call.first for call in calls], refusal)
+        division = divide(draft, [call.first for call in calls], refusal, self.origin.number)
         if division is None:
             self.fail(draft, error)
             return

@@ -8,8 +8,10 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.messages import Item, Message, Payload, PropertyInput, Text
+from woodpecker.streaming.client.write.conditions import Condition, conflict
 from woodpecker.streaming.client.write.names import PartitionProducer
 from woodpecker.streaming.client.write.produce_stream import ProduceLane
+from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.core.channels.partitioning import moved_to
 
 
@@ -50,6 +52,19 @@ class ShardProducer(PartitionProducer):
         """See ``Producer``."""
         self._check_keys(messages)
         return super().check_batch(messages)
+
+    def _part_with(self, messages: list[Item], condition: Condition) -> Producer:
+        number, places, partitions = (
+            self._layout.first_number,
+            condition.places,
+            self._whole.partitions,
+        )
+        # A bookmark of the whole channel lacks a partition that was added later.
+        if max(partitions[0].first_partitions, 1) <= len(places) <= number and all(
+            at in places and places[at][-2] == partitions[at].vcid for at in range(len(places))
+        ):
+            raise conflict(self.session.what, None)
+        return self
 
     def _check_keys(self, messages: list[Item]) -> None:
         count, number = len(self._whole.partitions), self._layout.first_number

@@ -153,6 +153,13 @@ class StartTable(VcidTable[tuple[int, int]]):
             self.pop(vcid, None)
 
 
+class WriteEndTable(VcidTable[tuple[int, int]]):
+    """Holds by vcid the seq and index after the last write since ``Fold.writes_from`` [C1234].
+
+    The commit of a Kafka transaction counts as a write.
+    """
+
+
 class SizeTable(VcidTable[Marks]):
     """Holds by vcid what was written since offsets are counted and may still be stored.
 

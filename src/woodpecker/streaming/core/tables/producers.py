@@ -7,7 +7,7 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from msgspec import Struct, structs
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.batch_meta import BatchMeta, Data, TableLimits
+from woodpecker.streaming.core.batch_meta import BatchMeta, Data, JudgedData, TableLimits
 from woodpecker.streaming.core.tables.base import AgingTable
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.producer_names import channel_of
@@ -25,6 +25,7 @@ class Result(Struct, frozen=True, kw_only=True):
             which is where the transaction is delivered.
         count: the number of messages in the batch, or in the whole transaction for a commit.
         end: the seq after the batch. The answer is sent once everything below it is durable.
+        conflicts: the verdicts of the calls that were not written [C1236].
     """
 
     sequence: int
@@ -33,6 +34,7 @@ class Result(Struct, frozen=True, kw_only=True):
     count: int
     low: int
     end: int
+    conflicts: bytes = b""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,6 +125,13 @@ class ProducerTable(AgingTable[str, Session]):
         self[data.producer] = structs.replace(
             session, last_sequence=data.sequence, last_tick=last_tick, results=results
         )
+
+    def add_conflicts(self, data: JudgedData) -> None:
+        """Add the batch's verdicts to the answer that was just recorded."""
+        session = self[data.producer]
+        *earlier, last = session.results
+        results = (*earlier, structs.replace(last, conflicts=data.conflicts))
+        self[data.producer] = structs.replace(session, results=results)
 
     def add_transaction(self, data: Data) -> None:
         """Record that the batch has begun a transaction."""

@@ -24,6 +24,7 @@ from woodpecker.streaming.frames import Attach, Attached, BatchRefused, ProduceD
 from woodpecker.streaming.node.forwarding.children import Children, Hello, unreachable
 from woodpecker.streaming.node.forwarding.stream import ForwardingStream
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.write.conditional import level_refusal
 from woodpecker.streaming.ports import Stream
 
 
@@ -75,7 +76,7 @@ class ForwardingProduce(ForwardingStream[ProduceDown, ProduceUp]):
         match frame:
             case Attach():
                 return await self._attach(frame)
-            case frames.Batch():
+            case frames.Batch() | frames.ConditionalBatch():
                 return await self._batch(frame)
             case frames.KeepAlive() if frame.session in self._sessions:
                 return await self._send(dict.fromkeys(self._sessions[frame.session].aliases, frame))
@@ -109,18 +110,24 @@ class ForwardingProduce(ForwardingStream[ProduceDown, ProduceUp]):
             return {log: aliases.get(log, unchanged)}
         return aliases
 
-    async def _batch(self, batch: frames.Batch) -> ProduceUp | None:
+    async def _batch(self, batch: frames.Batch | frames.ConditionalBatch) -> ProduceUp | None:
+        # Below that level, a child's leader may be too old to answer such a batch.
+        is_conditional = isinstance(batch, frames.ConditionalBatch)
+        too_early = await level_refusal(self._leader) if is_conditional else None
         if batch.session in self._sessions and self._sessions[batch.session].attaching:
             await self._wait_for_answers(batch.session)
         session, log = self._sessions.get(batch.session), self._log_of(batch.vcid)
         if session is None:
-            kind, text = ErrorCode.INVALID, f"session {batch.session} was not attached"
+            text = f"session {batch.session} was not attached"
+            refusal = Refusal(kind=ErrorCode.INVALID, message=text)
+        elif too_early is not None:
+            refusal = too_early
         elif (alias := session.aliases.get(log)) is None or 0 <= batch.sequence < -alias.shift:
-            kind = ErrorCode.EXPIRED
             text = (
                 f"since a split, channel {batch.vcid} is in a log that does not know this producer "
                 "or has forgotten it; open a new producer, and use it for only one channel"
             )
+            refusal = Refusal(kind=ErrorCode.EXPIRED, message=text)
         else:
             session.aliases = {log: alias}
             session.unanswered += 1
@@ -133,7 +140,7 @@ class ForwardingProduce(ForwardingStream[ProduceDown, ProduceUp]):
             return await self._send({log: sent})
         # A session's answers must come in the order of its batches.
         await self._wait_for_answers(batch.session)
-        await self._refuse(batch.session, batch.sequence, Refusal(kind=kind, message=text))
+        await self._refuse(batch.session, batch.sequence, refusal)
         return None
 
     def _count(self, by_bytes: int) -> None:

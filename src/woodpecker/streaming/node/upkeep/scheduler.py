@@ -229,6 +229,7 @@ class Upkeep:
             leader.counts.show_archive(leader.archive.figures, leader.archive.written_bytes)
             leader.counts.show_disk(leader.disk.status, leader.disk.reserve_bytes)
             leader.counts.show_credit(leader.credits.extra_bytes)
+            leader.counts.show_recent_keys(leader.key_tables.size)
             leader.counts.show(
                 leader.sequencer.fold,
                 leader.sequencer.ticks,

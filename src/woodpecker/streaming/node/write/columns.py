@@ -15,6 +15,7 @@ from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
 from woodpecker.streaming.core.broadcast_origin import ORIGIN
 from woodpecker.streaming.core.queues.dead_letters import allowance, named_channels
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.steps import at_once
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
 from woodpecker.streaming.frames import Batch, Messages
 from woodpecker.streaming.message_columns import (
@@ -66,6 +67,11 @@ def prepare(messages: Messages, settings: StreamSettings) -> Prepared | None:
     headers, extra_bytes = headers_of(messages, type_), _extra_bytes(messages)
     letters_of = named_channels(messages.properties) if messages.properties else ()
     return Prepared(with_packed(messages), cost, None, type_, headers, extra_bytes, letters_of)
+
+
+def prepare_now(messages: Messages, settings: StreamSettings) -> Prepared:
+    """Do the work of ``preparing`` without a pause."""
+    return at_once(preparing(messages, settings))
 
 
 def preparing(messages: Messages, settings: StreamSettings) -> Generator[int, None, Prepared]:

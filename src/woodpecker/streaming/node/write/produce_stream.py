@@ -22,6 +22,7 @@ from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.read.filters import Common
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Result
+from woodpecker.streaming.core.write import conditions as condition_rules
 from woodpecker.streaming.core.write.admission import (
     Admit,
     Asked,
@@ -33,6 +34,7 @@ from woodpecker.streaming.core.write.admission import (
     too_large,
     write_refusal,
 )
+from woodpecker.streaming.core.write.condition_columns import Conditions
 from woodpecker.streaming.core.write.credit import usual_credit
 from woodpecker.streaming.core.write.orders import (
     AttachedAs,
@@ -52,6 +54,7 @@ from woodpecker.streaming.node.outbox import FRAME_BYTES
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Ephemeral
 from woodpecker.streaming.node.sequencer import Answer, ClockReading, Rejected, moved
 from woodpecker.streaming.node.served_stream import ServedStream
+from woodpecker.streaming.node.write import conditional
 from woodpecker.streaming.node.write.columns import (
     Prepared,
     missing_key,
@@ -119,6 +122,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             rate_bytes_s=self._leader.rate.frame_value,
             batch_max_bytes=settings.batch_max_bytes,
             message_max_bytes=settings.message_max_bytes,
+            judges_conditions=True,
         )
         if self._memory is not None:
             self._memory.on_delay = self._keep_all_alive
@@ -165,6 +169,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             match frame:
                 case frames.Batch():
                     await self._batch_after_waits(frame)
+                case frames.ConditionalBatch():
+                    await self._conditional_batch(frame)
                 case frames.Attach():
                     await self._take_turn(Kind.OTHER, ATTACH_US)
                     self._attach(frame)
@@ -208,6 +214,22 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         await leader.wait_for_room(prepared.cost_bytes)
         denied = authorizer.problem(Action.WRITE, fold, batch.vcid)
         self._batch(batch, prepared, leader.sequencer.read_clock(), denied)
+
+    async def _conditional_batch(self, frame: frames.ConditionalBatch) -> None:
+        leader, authorizer, conditions = self._leader, self._channel_authorizer, frame.conditions
+        batch, fold = frame.without_conditions(), leader.sequencer.fold
+        too_early = await conditional.level_refusal(leader)
+        prepared = prepare(batch.messages, leader.settings) or await self._prepare(batch.messages)
+        prepared.problem = prepared.problem or condition_rules.malformed(
+            conditions, len(batch.messages), prepared.cost_bytes
+        )
+        await self._take_turn(Kind.PRODUCE, _cost_us(prepared) + conditional.time_us(conditions))
+        await authorizer.look_up(leader.context.catalog, fold, batch.vcid)
+        await leader.wait_for_room(prepared.cost_bytes)
+        denied = authorizer.problem(Action.WRITE, fold, batch.vcid)
+        if denied is None and (unread := authorizer.problem(Action.READ, fold, batch.vcid)):
+            denied = conditional.without_read(unread)
+        self._batch(batch, prepared, leader.sequencer.read_clock(), denied or too_early, conditions)
 
     async def _prepare(self, messages: frames.Messages) -> Prepared:
         steps = preparing(messages, self._leader.settings)
@@ -333,15 +355,16 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
     # --- batches ---
 
     def _batch(
-        self, batch: frames.Batch, prepared: Prepared, now: ClockReading, denied: Refusal | None
-    ) -> None:
+        self, batch: frames.Batch, prepared: Prepared, now: ClockReading, denied: Refusal | None,
+        conditions: Conditions | None = None,
+    ) -> None:  # fmt: skip
         """Judge, sequence, fold and submit a batch in one step [C5]. This is the hot path."""
         leader, cost, count = self._leader, prepared.cost_bytes, len(batch.messages.payloads)
         size = cost - ENTRY_OVERHEAD_BYTES * count
         session = self._sessions.get(batch.session)
         malformed = prepared.problem
         if prepared.letters_of:
-            malformed = leader.context.authorizer.forgery(
+            malformed = malformed or leader.context.authorizer.forgery(
                 prepared.letters_of, self._channel_authorizer.principal
             )
         if session is None or denied or leader.refusal or batch.sequence < 0 or batch.ephemeral:
@@ -360,7 +383,15 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         )
         judged = judge(fold, asked, tick=tick, pressure=pressure, settings=leader.settings)
         if type(judged) is Admit and malformed is None:
-            self._write(batch, judged, prepared, now, session)
+            if conditions is None:
+                self._write(batch, judged, prepared, now, session)
+            elif refusal := condition_rules.misplaced(fold, vcid, leader.history, conditions):
+                leader.counts.refused(refusal)
+                refuse = Refuse(refusal=refusal, rests_on=fold.next_seq)
+                self._refuse_if_owner(batch.session, batch.sequence, refuse, cost)
+            else:
+                admit, left = conditional.decide(leader, judged, prepared, conditions)
+                self._write(batch, admit, left, now, session)
         elif isinstance(judged, Repeat):
             # A duplicate gets its first result even if it is malformed now [C4].
             leader.counts.repeat()
@@ -401,6 +432,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             return ack
 
         answer = self._reply(batch.session, batch.sequence, prepared.cost_bytes, say)
+        tables = leader.key_tables
+        table = tables.current(admit.vcid) if admit.vcid in tables.by_vcid else None
         try:
             meta = sequencer.write(admit, prepared, now, answer)
             self._quotas.wrote(leader.name, sequencer.fold, batch.vcid, size, by.writer)
@@ -408,6 +441,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             refusal = _refusal_of(error, leader)
             sequencer.after_all(lambda _: answer(refusal))
             return
+        if table is not None:
+            tables.note(table, meta, prepared.messages.keys)
         ack = _ack(batch, sequencer.fold.sessions[data.producer].results[-1])
         if data.number >= 0 and isinstance(written := meta.column.body, Data):
             leader.timers.wrote(written)
@@ -573,6 +608,8 @@ def _asked(batch: frames.Batch, session: _Session, count: int, size: int, type_:
 
 
 def _ack(batch: frames.Batch, result: Result) -> frames.Ack:
+    if result.conflicts:
+        return conditional.conflict_ack(batch, result)
     return frames.Ack(
         session=batch.session,
         sequence=batch.sequence,

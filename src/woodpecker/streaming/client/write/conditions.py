@@ -1,0 +1,175 @@
+"""Turns ``unchanged_since`` and ``reads`` into the columns of a batch, and verdicts into errors."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
+from itertools import chain, islice
+from reprlib import repr as brief
+from typing import Literal, NamedTuple
+
+from woodpecker.errors import Conflict, InvalidRequest
+from woodpecker.streaming.client.messages import Item, Text, as_bytes
+from woodpecker.streaming.core import position_text
+from woodpecker.streaming.core.channels.partitioning import partition_of
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.condition_columns import (
+    ALL_KEYS,
+    MOST_KEYS,
+    Conditions,
+    too_many_keys,
+)
+from woodpecker.streaming.requests import Channel as ChannelInfo
+from woodpecker.streaming.settings import StreamSettings
+
+Since = str | Position
+Reads = Iterable[Text] | Literal["all"]
+Place = tuple[int, int, int, int, int]  # seq, index, term, vcid, created tick
+
+# What a condition and each of its reads take in a queue, beside the keys. A batch that calls share
+# therefore never has more than ``MOST_CONDITIONS``, or ``MOST_KEYS``.
+CONDITION_BYTES, READ_BYTES = 192, 64
+PARSED_BOOKMARKS = 64
+_MOST_NUMBER = (1 << 63) - 1
+
+
+class Condition(NamedTuple):
+    """The condition of one call.
+
+    Attributes:
+        places: its bookmark, by the number of the partition.
+        reads: None stands for all keys.
+        size_bytes: what it takes in a queue.
+    """
+
+    places: Mapping[int, Place]
+    reads: Sequence[bytes] | None
+    size_bytes: int
+
+    def keys_with(self, messages: Iterable[Item]) -> list[bytes]:
+        """Return the keys that it names, and those of its messages."""
+        written = [item.key for item in messages if not isinstance(item, bytes) and item.key]
+        return [*written, *self.reads] if self.reads else written
+
+
+Call = tuple[int, int, Condition]
+"""The index of a call's first message in its draft, the number of its messages, and its condition."""
+
+
+def condition_of(
+    since: Since | None, reads: Reads, count: int, settings: StreamSettings
+) -> Condition:
+    """Return the condition of a call with ``count`` messages. Raises: InvalidRequest."""
+    if isinstance(since, Position):
+        places = _places_of([since], 1)
+    elif isinstance(since, str):
+        places = _parsed(since)
+    elif since is None:
+        raise InvalidRequest("reads needs unchanged_since: give the bookmark of what you have read")
+    else:
+        raise InvalidRequest(f"unchanged_since is a bookmark or a Position, not {brief(since)}")
+    keys = None if reads == "all" else _keys_of(reads, settings) if reads != () else ()
+    if (total := count + len(keys or ())) > MOST_KEYS:
+        raise InvalidRequest(too_many_keys(total))
+    own_bytes = READ_BYTES * len(keys) + sum(map(len, keys)) if keys else 0
+    return Condition(places, keys, CONDITION_BYTES + own_bytes)
+
+
+@lru_cache(maxsize=PARSED_BOOKMARKS)
+def _parsed(text: str) -> Mapping[int, Place]:
+    from woodpecker.streaming.core.bookmarks import positions_in  # noqa: PLC0415  commands start faster
+
+    if text.lstrip("\ufeff").lstrip().startswith(position_text.PREFIX):
+        return _places_of([Position.from_string(text)], 1)
+    return _places_of(positions_in(text), 0)
+
+
+def _places_of(positions: Iterable[Position], skipped: int) -> dict[int, Place]:
+    places = {}
+    for at in positions:
+        if (origin := at.origin) is None or not origin.vcid:
+            raise InvalidRequest(
+                "unchanged_since does not name its partition: give a bookmark of a replica, or the "
+                "position that a producer or a message had. To store one, use to_string()"
+            )
+        place = at.seq, at.index + skipped, at.term, origin.vcid, origin.created_tick
+        if not 0 <= min(place) <= max(place) <= _MOST_NUMBER:
+            raise InvalidRequest(f"unchanged_since is no position of a stored message: {at!r}")
+        places[origin.number] = place
+    return places
+
+
+def _keys_of(reads: Reads, settings: StreamSettings) -> list[bytes]:
+    if isinstance(reads, str | bytes | bytearray | memoryview) or not isinstance(reads, Iterable):
+        raise InvalidRequest(f'reads is a list of keys or "all", not {brief(reads)}')
+    keys = [as_bytes(key, "a key in reads") for key in islice(reads, MOST_KEYS + 1)]
+    if len(keys) > MOST_KEYS:
+        raise InvalidRequest(
+            too_many_keys(len(reads) if isinstance(reads, Sequence) else len(keys))
+        )
+    if not all(keys) or max(map(len, keys), default=0) > settings.key_max_bytes:
+        raise InvalidRequest(f"a key in reads must have 1 to {settings.key_max_bytes} bytes")
+    return keys
+
+
+def home_of(keys: Sequence[bytes], condition: Condition, count: int, name: str) -> int:
+    """Return the one of ``count`` partitions that a call belongs to. Raises: InvalidRequest."""
+    homes = {partition_of(key, count): key for key in keys}
+    if len(homes) > 1:
+        (one, key), (other, other_key) = islice(homes.items(), 2)
+        raise InvalidRequest(
+            f"channel {name!r}: the keys of a condition must belong to one partition, but "
+            f"{brief(key)} is in partition {one} and {brief(other_key)} in {other}. Nothing was "
+            "written: keep such keys in one partition, with channel.partition(number).producer()"
+        )
+    if not homes and len(condition.places) > 1:
+        raise InvalidRequest(
+            f"channel {name!r} has {count} partitions, and this call has no key to choose one: "
+            "give its messages keys, or use channel.partition(number).producer()"
+        )
+    # The leader refuses a bookmark of a partition that this channel lacks.
+    return next(iter(homes or condition.places)) % count
+
+
+def may_precede_growth(
+    keys: Sequence[bytes], condition: Condition, partitions: Sequence[ChannelInfo]
+) -> bool:
+    """Whether a bookmark of this channel has the partition that the keys had before a growth."""
+    places = condition.places
+    least = max(partitions[0].first_partitions, max(places) + 1)
+    return any(
+        partition_of(key, count) in places
+        for count in range(least, len(partitions))
+        for key in keys[:1]
+    ) and all(place[-2] == partitions[number].vcid for number, place in places.items())
+
+
+def columns_of(calls: Sequence[Call], number: int) -> Conditions:
+    """Return the conditions of a batch for the partition with this number."""
+    firsts, counts, conditions = zip(*calls, strict=True)
+    places, reads, _ = zip(*conditions, strict=True)
+    seqs, indexes, terms, vcids, ticks = zip(
+        *[place_in(own, number) for own in places], strict=True
+    )
+    return Conditions(
+        firsts=firsts, counts=counts, seqs=seqs, indexes=indexes, terms=terms, vcids=vcids,
+        created_ticks=ticks, reads=[*chain.from_iterable(filter(None, reads))],
+        read_counts=[ALL_KEYS if keys is None else len(keys) for keys in reads],
+    )  # fmt: skip
+
+
+def place_in(places: Mapping[int, Place], number: int) -> Place:
+    """Return the bookmark in a partition, or else any, which that partition's leader refuses."""
+    return places.get(number) or next(iter(places.values()))
+
+
+def conflict(what: str, position: Position | None) -> Conflict:
+    """Return the error of a call whose condition did not hold, or could not be proven."""
+    cause = (
+        "it cannot be proven that the keys are unchanged, because unchanged_since is older than what "
+        "the leader remembers, or than a growth or a restore, or because a Kafka transaction is open"
+        if position is None
+        else f"a write at {position.seq}.{position.index} came after unchanged_since"
+    )
+    text = f"{what}: {cause}. Nothing was written: read again, and decide again"
+    return Conflict(text, position=position)
