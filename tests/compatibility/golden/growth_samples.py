@@ -32,4 +32,7 @@ def folded() -> Fold:
     ]
     for tick, (body, vcid) in enumerate(records):
         fold.apply(meta_of(fold, body, tick=tick, limit=90, vcid=vcid))
+    # Format 7 does not say where partitions were last written.
+    fold.writes_from = -1
+    fold.write_ends.clear()
     return fold

@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass, replace
 from tests.compatibility.golden import (
     archive_samples,
     broadcast_samples,
+    condition_samples,
     group_samples,
     growth_samples,
     hold_samples,
@@ -499,6 +500,16 @@ BINARY = [
         file="stream-hold-columns.v1",
         make=lambda: stream_samples.encode_columns(hold_samples.COLUMNS),
         value=hold_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-condition-checkpoint.v8",
+        make=lambda: encode_checkpoint(condition_samples.FOLD),
+        value=condition_samples.FOLD,
+    ),
+    Golden(
+        file="stream-condition-columns.v1",
+        make=lambda: stream_samples.encode_columns(condition_samples.COLUMNS),
+        value=condition_samples.COLUMNS,
     ),
     Golden(
         file="stream-growth-columns.v1",

@@ -133,6 +133,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-broadcast-batch.v1": origin_of_batch,
     "stream-layout.v1.json": partial(stream_records.decode, type_=LayoutRecord, where="golden"),
     "stream-start-columns.v1": decode_columns,
+    "stream-condition-columns.v1": decode_columns,
+    "stream-condition-checkpoint.v8": decode_checkpoint,
     "stream-growth-columns.v1": decode_columns,
     "stream-growth-checkpoint.v7": decode_checkpoint,
     "stream-vchannel-growing.v2.json": partial(

@@ -60,6 +60,7 @@ def condition_of(
     since: Since | None, reads: Reads, count: int, settings: StreamSettings
 ) -> Condition:
     """Return the condition of a call with ``count`` messages. Raises: InvalidRequest."""
+    places: Mapping[int, Place]
     if isinstance(since, Position):
         places = _places_of([since], 1)
     elif isinstance(since, str):

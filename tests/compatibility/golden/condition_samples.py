@@ -1,0 +1,32 @@
+"""What feature level 11 stores of conditional writes."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core import batch_meta as kinds
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.write.admission import Admit, data_meta, meta_of
+from woodpecker.streaming.core.write.conditions import with_verdicts
+
+
+def _admitted(sequence: int) -> Admit:
+    return Admit(data=kinds.Data(producer="p", epoch=0, sequence=sequence), vcid=7, count=3)
+
+
+def _story() -> tuple[Fold, list[kinds.StreamColumn]]:
+    """Write a batch whole, one without its second call, and one without any of its calls."""
+    fold, columns = Fold(), []
+    for tick, (body, vcid) in enumerate(
+        [(kinds.Term(incarnation="i", features=11), 0), (kinds.Create(name="orders"), 7)]
+    ):
+        fold.apply(meta_of(fold, body, tick=tick, limit=90, vcid=vcid))
+    for admit in (
+        _admitted(0),
+        with_verdicts(_admitted(1), [(1, 4, 0)], count=2, size_bytes=20, type_="row"),
+        with_verdicts(_admitted(2), [(0, 6, 0), (1, -1, 0)], count=0, size_bytes=0, type_=""),
+    ):
+        fold.apply(meta := data_meta(fold, admit, tick=fold.last_tick + 1, limit=90))
+        columns.append(meta.column)
+    return fold, columns[1:]
+
+
+FOLD, COLUMNS = _story()
