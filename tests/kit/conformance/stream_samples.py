@@ -682,7 +682,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (requests.DeleteChannel(name="orders", request="r2"), _DONE),
     (
         requests.ListChannels(prefix="o", start_after="oa", limit=5, parts=True),
-        requests.Channels(channels=[_CHANNEL]),
+        requests.Channels(channels=[_CHANNEL], announces_growth=True),
     ),
     (
         requests.SyncCatalog(epoch=2, since=7, limit=64, confirm=True, missing=["new"]),

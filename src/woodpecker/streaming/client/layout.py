@@ -77,11 +77,17 @@ class Layout:
         self.followers: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self._env = env
         self._doubts = self._resolved = 0
+        self._announces_growth = False
 
     @property
     def is_stale(self) -> bool:
         """Whether a growth was announced, or may have been missed, since the last look."""
         return self._resolved < self._doubts
+
+    @property
+    def sees_growth_coming(self) -> bool:
+        """Whether a reader meets a cut before any message that follows further partitions [C881]."""
+        return self._announces_growth and not self.is_stale
 
     def doubt(self) -> None:
         """Note that the channel may have grown."""
@@ -241,6 +247,7 @@ class Layout:
             # If the channel was deleted, its leaders say so.
             for first in found.channels:
                 await self._grow_to(first)
+            self._announces_growth = found.announces_growth
             self._resolved = max(self._resolved, doubts)
 
     async def _locate(self, *, waits: bool) -> Channels | None:

@@ -58,6 +58,10 @@ _ONLY_COMPACTED = (
 )
 
 
+def _has_cuts(level: int) -> bool:
+    return level >= GROWTH_CUTS
+
+
 class Changes:
     """Carries out the changes of each channel one after the other.
 
@@ -110,6 +114,11 @@ class Changes:
                 raise
             finally:
                 self._unsettled.discard(request.name)
+
+    def will_cut(self, names: Iterable[str], level: int) -> bool:
+        """Whether each growth of these channels that is not published yet will cut them [C881]."""
+        # A running change may have read a lower level.
+        return _has_cuts(level) and not any(name in self._turns for name in names)
 
     async def scope(self, request: ScopeSubscription) -> VchannelRecord:
         """Note which partitions a subscription is for, between two changes of its channel [C152].
@@ -373,7 +382,7 @@ class Changes:
 
         parts = await self._in_order(record, count)
         await self._align(parts)
-        if await find_level(self._records) >= GROWTH_CUTS:
+        if _has_cuts(await find_level(self._records)):
             self._unsettled.add(record.name)
             await self._catalog.change(record.name, decide)
             await cut_all(self._owners, parts)

@@ -119,7 +119,7 @@ class CoordinatorTerm:
             self.examiner,
         )
         return {
-            requests.Locate: self.channels.locate,
+            requests.Locate: lambda request: self.channels.locate(request, self.balancer.level),
             requests.ListChannels: self.channels.list,
             requests.SyncCatalog: self._sync_catalog,
             requests.CreateChannel: self.channels.create,

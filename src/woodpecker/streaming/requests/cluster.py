@@ -99,10 +99,14 @@ class Channel:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Channels:
-    """Vchannels; ``more``: the listing goes on after the last one."""
+    """Vchannels; ``more``: the listing goes on after the last one.
+
+    ``announces_growth``: for ``Locate``, any further partitions will first cut those that exist [C960].
+    """
 
     channels: Sequence[Channel]
     more: bool = False
+    announces_growth: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

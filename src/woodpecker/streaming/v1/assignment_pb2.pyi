@@ -166,12 +166,14 @@ class Channel(_message.Message):
     def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., state: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ..., own_log: bool = ..., settings_withheld: bool = ..., first_epoch: _Optional[int] = ..., first_partitions: _Optional[int] = ...) -> None: ...
 
 class Channels(_message.Message):
-    __slots__ = ("channels", "more")
+    __slots__ = ("channels", "more", "announces_growth")
     CHANNELS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    ANNOUNCES_GROWTH_FIELD_NUMBER: _ClassVar[int]
     channels: _containers.RepeatedCompositeFieldContainer[Channel]
     more: bool
-    def __init__(self, channels: _Optional[_Iterable[_Union[Channel, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    announces_growth: bool
+    def __init__(self, channels: _Optional[_Iterable[_Union[Channel, _Mapping]]] = ..., more: bool = ..., announces_growth: bool = ...) -> None: ...
 
 class SyncCatalogRequest(_message.Message):
     __slots__ = ("epoch", "since", "limit", "confirm", "missing")

@@ -15,7 +15,9 @@ import woodpecker as wp
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.connection import calls
 from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.coordinator import changing
 from woodpecker.streaming.core.channels.partitioning import partition_of
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import Locate
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
@@ -231,3 +233,37 @@ def test_an_added_partition_is_younger_than_a_partition_0_whose_ticks_are_ahead(
         assert first < min(added)
 
     run_cluster(scenario)
+
+
+def count_questions(monkeypatch):
+    asked, confirmed = [], Layout.confirmed
+    monkeypatch.setattr(Layout, "confirmed", lambda layout: asked.append(1) or confirmed(layout))
+    return asked
+
+
+@on_virtual_time
+async def test_a_replica_asks_for_added_partitions_only_when_it_meets_their_cut(monkeypatch):
+    async with database(1) as db, db.rows.replica((state := Rows()).apply) as replica:
+        asked = count_questions(monkeypatch)
+        await replica.wait_for(await put(db.rows, b"7", "0"))
+        assert not asked
+        # Nothing but the cut tells this handle of the growth.
+        monkeypatch.setattr(replica._layout, "doubt", lambda: None)
+        del db.client._layouts._all[replica._layout]
+        grown = await db.client.alter_channel("rows", partitions=2)
+        await put(grown.partition(1), b"7", "1")
+        await replica.wait_for(await put(grown.partition(0), b"7", "2"))
+        assert state.seen == ["0", "1", "2"]
+        asked.clear()
+        await replica.wait_for(await put(grown.partition(1), b"7", "3"))
+        assert not asked
+
+
+@on_virtual_time
+async def test_a_replica_asks_before_each_list_while_a_growth_would_leave_no_cut(monkeypatch):
+    monkeypatch.setattr(changing, "GROWTH_CUTS", LEVEL + 1)
+    async with database(1) as db, db.rows.replica(Rows().apply) as replica:
+        asked = count_questions(monkeypatch)
+        for text in "ab":
+            await replica.wait_for(await put(db.rows, b"7", text))
+        assert len(asked) == 2

@@ -23,7 +23,7 @@ from woodpecker.streaming.client.read.consumer import Asked, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import Turns
-from woodpecker.streaming.core.channels.growth import Cuts, count_at
+from woodpecker.streaming.core.channels.growth import Cuts, count_at, last_count
 from woodpecker.streaming.core.read import replica_order
 from woodpecker.streaming.core.read.replica_order import Barrier, End, Front, Fronts, rank
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Stop
@@ -162,6 +162,11 @@ class _Partition:
     def is_finished(self) -> bool:
         """Whether it has ended, and all that was taken has been handed out."""
         return self.has_ended and self.end is None
+
+    @property
+    def last_count(self) -> int:
+        """The number of partitions that its newest known cut names, or 0."""
+        return last_count(self.deliveries.consumer.cuts)
 
     @property
     def is_unconfirmed(self) -> bool:
@@ -313,6 +318,8 @@ class OrderedReader:
                 part.hurried_at = position
                 part.deliveries.ask_progress()
             return None
+        if self._layout.sees_growth_coming and part.last_count <= len(self._parts):
+            part.confirmed = max(part.confirmed, part.end)
         if part.is_unconfirmed and self._layout.is_whole:
             if self._asking is None or self._asking.done():
                 self._asking = self._env.runtime.spawn(self._confirm(), "look for added partitions")

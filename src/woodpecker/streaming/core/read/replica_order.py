@@ -10,7 +10,8 @@
   the same in every replica. Only messages with different keys may overtake each other.
 - A partition that waits is not read, so its credit bounds what piles up for it.
 - [C881] A message is applied only after the coordinator was asked for added partitions, by a request
-  that was sent after it had been written.
+  that was sent after it had been written. That is needless once the coordinator has said that every
+  growth will leave a cut, for as long as no cut names more partitions than the replica reads.
 - [C1181] A replica that ends in the past applies a batch, a transaction or a barrier wholly or not at
   all. If any copy of a barrier lies beyond the end, its other partitions end before it.
 - [C1182] A bookmark passes a cut without a message only once all partitions have passed it. Otherwise
