@@ -197,11 +197,13 @@ class Credit:
     """Either side: this many bytes more may be outstanding; ``consumer`` on Consume streams.
 
     ``window_bytes``: unless 0, it replaces that consumer's ``Subscribe.credit_bytes``.
+    ``is_paused``: it waits for other partitions, so the node may drop what it has read for it.
     """
 
     size_bytes: int
     consumer: int = 0
     window_bytes: int = 0
+    is_paused: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

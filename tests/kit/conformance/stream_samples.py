@@ -221,7 +221,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
     frames.Unsubscribe(consumer=2),
     frames.AskProgress(),
     frames.AskProgress(consumers=(2, 5)),
-    frames.Credit(size_bytes=0, consumer=2, window_bytes=1 << 20),
+    frames.Credit(size_bytes=0, consumer=2, window_bytes=1 << 20, is_paused=True),
     frames.Close(),
 )
 CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (

@@ -9,6 +9,7 @@ from tests.unit.streaming.split_kit import run_cluster
 
 from woodpecker.streaming.client.read import joins, windows
 from woodpecker.streaming.client.read.consumer import Consumer
+from woodpecker.streaming.core import memory
 
 CREDIT = 4 << 10
 ROW, ROWS = bytes(2_000), 50
@@ -102,6 +103,28 @@ def test_partitions_that_wait_at_a_barrier_leave_the_others_room_to_reach_it(met
         assert meter.peak <= BOUND
 
     run_cluster(scenario, members=1, credit_bytes=CREDIT)
+
+
+@pytest.mark.parametrize("has_grown", [False, True])
+@pytest.mark.parametrize("kind", KINDS)
+def test_partitions_that_wait_leave_the_members_memory_to_the_others(
+    meter, monkeypatch, kind, has_grown
+):
+    async def scenario(cluster):
+        channel = await cluster.client.create_channel("rows", partitions=PARTITIONS - has_grown)
+        count = await write_large(channel)
+        if has_grown:
+            channel = await cluster.client.alter_channel("rows", partitions=PARTITIONS)
+        await cluster.client.broadcast(["rows"], b"", barrier=True)
+        count += 1 if kind == "replica" else PARTITIONS
+        count += await write_large(channel) + await write_large(channel)
+        await meter.read(kind, channel, count)
+        assert meter.peak <= BOUND
+
+    # The member has room for one batch, and would otherwise wait until each consumer has stalled.
+    monkeypatch.setattr(memory, "STALL_MS", 1 << 40)
+    monkeypatch.setattr(memory, "LONGEST_STALL_MS", 1 << 40)
+    run_cluster(scenario, members=1, timeout_s=60, credit_bytes=CREDIT, budget_bytes=2 << 20)
 
 
 def test_partitions_that_wait_for_acknowledgements_leave_the_others_their_turns(meter):

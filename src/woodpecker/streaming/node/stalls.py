@@ -61,13 +61,15 @@ class Stalls(Generic[Waiter]):
         self.reclaimed = 0
         self._lines = lines
         self._watched: dict[Callable[[], None], _Watch[Waiter]] = {}
+        self._offered: dict[Callable[[], None], Callable[[Line[Waiter]], int]] = {}
+        self._is_taking_offers = False
         self._cuts: dict[str, tuple[int, float]] = {}  # by host, with the time of the last one
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def is_idle(self) -> bool:
         """Whether nobody is watched."""
-        return not self._watched
+        return not self._watched and not self._offered
 
     def client(self, host: str) -> Client:
         """Describe a connection that opens now. Only its host shows that a client has returned."""
@@ -93,18 +95,35 @@ class Stalls(Generic[Waiter]):
         self._watched[reclaim] = _Watch(held_in, progress, unseen_bytes, client)
         self.check_later()
 
+    def offer(self, reclaim: Callable[[], None], held_in: Callable[[Line[Waiter]], int]) -> None:
+        """Call ``reclaim`` as soon as others wait, because its client has said that it pauses."""
+        self._offered[reclaim] = held_in
+        self.check_later()
+
     def is_watched(self, reclaim: Callable[[], None]) -> bool:
         """Return whether ``watch`` is in force for it."""
         return reclaim in self._watched
 
     def unwatch(self, reclaim: Callable[[], None]) -> None:
-        """Undo ``watch``. Idempotent."""
+        """Undo ``watch`` and ``offer``. Idempotent."""
+        self._offered.pop(reclaim, None)
         self._watched.pop(reclaim, None)
 
     def check_later(self) -> None:
         """Make sure that a check follows. Call this when somebody has to wait for memory."""
         if self._timer is None and self._watched:
             self._timer = asyncio.get_running_loop().call_later(CHECK_MS / 1000, self._check)
+        if self._offered and not self._is_taking_offers:
+            self._is_taking_offers = True
+            asyncio.get_running_loop().call_soon(self._take_offers)
+
+    def _take_offers(self) -> None:
+        self._is_taking_offers = False
+        for line in self._lines:
+            for reclaim, held_in in list(self._offered.items()) if line.waiting else ():
+                if line.waiting and held_in(line):
+                    self.unwatch(reclaim)
+                    reclaim()
 
     def _check(self) -> None:
         """Count rounds instead of reading a clock, so that no client is blamed for a pause here."""

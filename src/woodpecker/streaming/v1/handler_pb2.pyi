@@ -248,14 +248,16 @@ class BatchRefused(_message.Message):
     def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., refusal: _Optional[_Union[_values_pb2.Refusal, _Mapping]] = ...) -> None: ...
 
 class Credit(_message.Message):
-    __slots__ = ("size_bytes", "consumer", "window_bytes")
+    __slots__ = ("size_bytes", "consumer", "window_bytes", "is_paused")
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     WINDOW_BYTES_FIELD_NUMBER: _ClassVar[int]
+    IS_PAUSED_FIELD_NUMBER: _ClassVar[int]
     size_bytes: int
     consumer: int
     window_bytes: int
-    def __init__(self, size_bytes: _Optional[int] = ..., consumer: _Optional[int] = ..., window_bytes: _Optional[int] = ...) -> None: ...
+    is_paused: bool
+    def __init__(self, size_bytes: _Optional[int] = ..., consumer: _Optional[int] = ..., window_bytes: _Optional[int] = ..., is_paused: bool = ...) -> None: ...
 
 class Rate(_message.Message):
     __slots__ = ("rate_bytes_s",)

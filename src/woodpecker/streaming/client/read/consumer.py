@@ -130,6 +130,7 @@ class Consumer:
         self._due_bytes = 0  # done with, and not given back as credit
         self._used_bytes = 0  # done with, since it last used up a window
         self._told_bytes = share_bytes  # the window that the leader knows
+        self._is_aside = self._has_told_pause = False
 
     # --- the stream ---
 
@@ -138,7 +139,7 @@ class Consumer:
         self.is_on, self.has_started = True, False
         asked = self._asked
         self._visit += 1
-        self._due_bytes, self._told_bytes = 0, self.window_bytes
+        self._due_bytes, self._told_bytes, self._has_told_pause = 0, self.window_bytes, False
         return Subscribe(
             consumer=self.number,
             vcid=asked.vcid,
@@ -283,7 +284,7 @@ class Consumer:
     def take(self) -> Delivery | None:
         """The next delivery, if one is ready. Otherwise ``on_change`` says when to ask again."""
         is_arriving = self._part_end is not None and all(part.more for part in self._queue)
-        self.blocked_part, kept_bytes = None, 0
+        self.blocked_part, self._is_aside, kept_bytes = None, False, 0
         while (not is_arriving or self._has_room_to_join()) and (part := self._take_part()):
             if not (part.more or self._joined or kept_bytes or self._is_in_joins):
                 return part
@@ -332,6 +333,7 @@ class Consumer:
 
     def step_aside(self) -> None:
         """Pass on its turn, because its reader does not read it for now."""
+        self._is_aside = True
         if self._asked.joins is not None:
             self._asked.joins.step_aside(self)
 
@@ -431,13 +433,15 @@ class Consumer:
         """
         due, window_bytes = self._due_bytes, self.window_bytes
         is_resized = window_bytes != self._told_bytes
-        is_waiting = not self._queue or self.blocked_part is not None
-        if not (is_resized or (due and (is_waiting or due >= window_bytes // 4))):
+        is_paused = self.is_joining and (self._is_aside or self.blocked_part is not None)
+        is_due = due and (not self._queue or is_paused or due >= window_bytes // 4)
+        if not (is_due or is_resized or (is_paused and not self._has_told_pause)):
             return None
-        self._due_bytes, self._told_bytes = 0, window_bytes
+        self._due_bytes, self._told_bytes, self._has_told_pause = 0, window_bytes, is_paused
         return Credit(
-            consumer=self.number, size_bytes=due, window_bytes=window_bytes if is_resized else 0
-        )
+            consumer=self.number, size_bytes=due, is_paused=is_paused,
+            window_bytes=window_bytes if is_resized else 0,
+        )  # fmt: skip
 
 
 def _position_in(frame: Data, index: int) -> Position:

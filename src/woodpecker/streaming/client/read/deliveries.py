@@ -96,6 +96,12 @@ class Deliveries:
                 raise consumer.error
         return delivery
 
+    def step_aside(self) -> None:
+        """Say that it waits for other partitions, which may need its turn or its leader's memory."""
+        self.consumer.step_aside()
+        if self.consumer.is_joining:
+            self._lane.wake(self.consumer)
+
     def ask_progress(self) -> None:
         """Ask the leader to say at once how far it has looked for this consumer's messages."""
         self._lane.ask_progress(self.consumer)

@@ -24,6 +24,9 @@ class Source(Protocol):
     def poll(self) -> Delivery | None:
         """Return the next delivery, if one has arrived."""
 
+    def step_aside(self) -> None:
+        """Say that it waits for other partitions."""
+
     def ask_progress(self) -> None:
         """Ask the leader to say at once how far it has looked."""
 
@@ -106,7 +109,7 @@ class GrowthGate:
         known = len(self._passed) if self._follows else ALL
         if growth.may_hand_out(count, min(self._tally), known):
             return False
-        part.consumer.step_aside()
+        part.step_aside()
         if count > self._awaited:
             self._awaited = count
             for number, other in self._parts.items():

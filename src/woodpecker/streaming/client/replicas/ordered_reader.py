@@ -135,8 +135,6 @@ class _Partition:
                 self.heard_tick = max(self.heard_tick, rank(count, delivery.signal.tick))
             size_bytes += delivery.cost_bytes + delivery.lent_bytes
             self.end = delivery.position
-        if self.has_ended:
-            self.deliveries.consumer.step_aside()
         if (first := self.deliveries.consumer.first_blocked) is not None:
             count = count_at(self.deliveries.consumer.cuts, first.position.seq)
             self.heard_tick = max(self.heard_tick, rank(count, first.tick) - 1)
@@ -305,6 +303,7 @@ class OrderedReader:
     def _take(self, number: int) -> Step | None:
         part, position = self._parts[number], self.positions[number]
         if number in self._stopped or part.is_finished:
+            part.deliveries.step_aside()
             return None
         if part.end is None and not part.is_cut:
             part.fill(merges=self._merges)
@@ -325,6 +324,7 @@ class OrderedReader:
                 self._asking = self._env.runtime.spawn(self._confirm(), "look for added partitions")
             return None
         if self._merges and part.messages:
+            part.deliveries.step_aside()
             return None
         return self._step(number, len(part.messages))
 

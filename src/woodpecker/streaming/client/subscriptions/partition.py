@@ -195,7 +195,7 @@ class PartitionSubscription:
                 return []
             if messages := self._take(acks, delivery.messages, delivery.position):
                 return messages
-        deliveries.consumer.step_aside()
+        deliveries.step_aside()
         if not self._is_full:
             self._is_full = True
             _log.warning(

@@ -142,7 +142,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         if state.consumer is None:
             state.credit += frame.size_bytes
         else:
-            state.consumer.add_credit(frame.size_bytes)
+            state.consumer.add_credit(frame.size_bytes, is_paused=frame.is_paused)
 
     def _grant(self, wanted_bytes: int) -> int:
         """Take credit from what the stream has left. The node may send less than the client allows."""

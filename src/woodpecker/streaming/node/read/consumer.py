@@ -167,10 +167,12 @@ class ServedConsumer:
         if self._memory.size_bytes and not self._is_turn_scheduled:
             self._settle_memory()
 
-    def add_credit(self, size_bytes: int) -> None:
+    def add_credit(self, size_bytes: int, *, is_paused: bool = False) -> None:
         """Accept more credit from the client and continue sending."""
         self._credit = min(self._credit + size_bytes, self._most_credit)
-        self._resume()
+        self._memory.set_offered(is_offered=is_paused)
+        if size_bytes or not is_paused:
+            self._resume()
 
     def resize(self, window_bytes: int) -> None:
         """Change its whole credit. What it has sent beyond a narrower one must come back first."""

@@ -23,6 +23,7 @@ class ConsumerMemory(Reservation):
     Attributes:
         run_bytes: What it reserves before it reads the log or the archive.
         is_parked: True from when it has to let go until it may be able to send again.
+        is_offered: Its client has said that it pauses, so others need not wait for it to stall.
     """
 
     def __init__(
@@ -34,7 +35,7 @@ class ConsumerMemory(Reservation):
         )
         self._outbox, self._on_needed = outbox, on_needed
         self.run_bytes = min(RUN_BYTES, self._budget.responses.step_bytes)
-        self.is_parked = False
+        self.is_parked = self.is_offered = False
 
     def covers(self, size_bytes: int) -> bool:
         """Return whether the consumer may take in this much. If not, it waits in line."""
@@ -47,6 +48,8 @@ class ConsumerMemory(Reservation):
             return
         if not is_holding:
             self.release()
+        elif self.is_offered:
+            self._budget.stalls.offer(self._on_needed, self.held_in)
         elif not self._budget.stalls.is_watched(self._on_needed):
             self._budget.stalls.watch(self._on_needed, self.held_in, progress)
 
@@ -57,11 +60,22 @@ class ConsumerMemory(Reservation):
         if line.is_short and 0 < self.size_bytes <= line.step_bytes:
             self._on_needed()
         if not self.is_parked:
-            if self.size_bytes:
+            if self.size_bytes and self.is_offered:
+                self._budget.stalls.offer(self._on_needed, self.held_in)
+            elif self.size_bytes:
                 self._budget.stalls.watch(self._on_needed, self.held_in)
             await pause()
             self.end_pause()
         return not self.is_parked
+
+    def set_offered(self, *, is_offered: bool) -> None:
+        """Note whether its client pauses."""
+        stalls = self._budget.stalls
+        if is_offered and stalls.is_watched(self._on_needed):
+            stalls.offer(self._on_needed, self.held_in)
+        elif self.is_offered and not is_offered:
+            self.end_pause()
+        self.is_offered = is_offered
 
     def end_pause(self) -> None:
         """Keep the memory from being reclaimed, because the consumer is about to continue."""
