@@ -7,7 +7,7 @@ import pickle
 from contextlib import asynccontextmanager, suppress
 
 import pytest
-from tests.unit.streaming.replicas.kit import Rows, database, served
+from tests.unit.streaming.replicas.kit import Pausing, Rows, database, served
 from tests.unit.streaming.replicas.test_key_order import moving
 from tests.unit.streaming.test_growth_producers import deaf_handle
 from tests.unit.tools.backup.kit import Address, back_up, restored
@@ -319,3 +319,33 @@ async def test_a_bookmark_is_parsed_once():
         since, before = bookmark_of([first.after()]), conditions._parsed.cache_info().misses
         await asyncio.gather(*(producer.send(b"", key=key, unchanged_since=since) for key in "bcd"))
         assert conditions._parsed.cache_info().misses <= before + 1
+
+
+@pytest.mark.parametrize("counts", [(1, 2), (2, 3)], ids=str)
+@on_virtual_time
+async def test_a_replica_that_lags_behind_a_growth_has_no_valid_bookmark(counts):
+    """The key's new partition is idle, so only the bookmark can tell that the old one is unread."""
+    key, bookmarks = moving(counts, (0, 1)), {}
+    async with database(counts[0]) as db, db.rows.producer() as producer:
+        state = Pausing()
+
+        async def apply(messages):
+            await state.apply(messages)
+            bookmarks[messages.bookmark] = len(state.seen)
+            await asyncio.sleep(0.5)
+            bookmarks[replica.bookmark] = len(state.seen) - len(messages)
+
+        async with db.rows.replica(apply) as replica:
+            state.running.clear()
+            for _ in range(3):
+                await producer.send_many([wp.Message(b"old", key=key)] * 1_000)
+                await asyncio.sleep(0.1)
+            await db.client.alter_channel("rows", partitions=counts[1])
+            await asyncio.sleep(1)
+            state.running.set()
+            await replica.catch_up()
+            outdated = [since for since, seen in bookmarks.items() if seen < 3_000]
+            assert len(outdated) > 2
+            for since in outdated:
+                await cause_of(producer.send(b"lost update", key=key, unchanged_since=since))
+            await producer.send(b"new", key=key, unchanged_since=replica.bookmark)

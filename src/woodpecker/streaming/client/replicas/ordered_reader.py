@@ -23,7 +23,7 @@ from woodpecker.streaming.client.read.consumer import Asked, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import Turns
-from woodpecker.streaming.core.channels.growth import Cuts, count_at, last_count
+from woodpecker.streaming.core.channels.growth import Cuts, count_at, last_count, may_hand_out
 from woodpecker.streaming.core.read import replica_order
 from woodpecker.streaming.core.read.replica_order import Barrier, End, Front, Fronts, rank
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Stop
@@ -227,6 +227,10 @@ class OrderedReader:
         self._first_count = len(created_ticks)
         self._merges = replica_order.has_grown(layout.first.first_partitions, created_ticks)
         self._parts: list[_Partition] = []
+        self._passed_count = 0  # all partitions have reached their cuts for this number
+        # The positions that wait for the other partitions to reach a cut, before and after the step.
+        self._held: dict[int, Position] = {}
+        self._held_next: dict[int, Position] = {}
         self._turns = Turns()
         self._joins = Joins()
         self._stopped: dict[int, Barrier] = {}
@@ -244,8 +248,14 @@ class OrderedReader:
 
         Raises: what has ended a partition; Corrupt [C854].
         """
+        step = await self._next()
+        return self._before_open_cuts(step) if step and self._layout.is_whole else step
+
+    async def _next(self) -> Step | None:
         ready = self._turns.ready
         while self._error is None:
+            if self._held and (step := self._release()) is not None:
+                return step
             if len(self._parts) < len(self._layout.partitions):
                 self._open_added()
             if (step := self._take_in_order()) is not None:
@@ -271,12 +281,13 @@ class OrderedReader:
         """Note that a step has been applied."""
         for number, position in step.moves.items():
             self.positions[number] = max(self.positions[number], position)
+        self._held = self._held_next
 
     def has_reached(self, number: int, point: Position) -> bool:
         """Whether all below a point is applied. If not, ask the leader to report its progress."""
         if number >= len(self._parts):
             return False
-        if self.positions[number] >= point:
+        if self._reached(number) >= point:
             return True
         part = self._parts[number]
         if point > part.wanted:
@@ -301,7 +312,7 @@ class OrderedReader:
         await cancel_and_wait(self._asking, self._hurrying, self._watching)
 
     def _take(self, number: int) -> Step | None:
-        part, position = self._parts[number], self.positions[number]
+        part, position = self._parts[number], self._reached(number)
         if number in self._stopped or part.is_finished:
             part.deliveries.step_aside()
             return None
@@ -352,6 +363,46 @@ class OrderedReader:
         self._turns.wakeup.wake()
 
     # --- added partitions ---
+
+    def _reached(self, number: int) -> Position:
+        """Return the position below which all is applied, even if it is held back."""
+        position = self.positions[number]
+        return max(position, self._held[number]) if number in self._held else position
+
+    def _before_open_cuts(self, step: Step) -> Step:
+        """Keep a position behind its last message, if it may not pass a cut yet [C1238]."""
+        if len(step.moves) != 1:
+            return step
+        ((number, position),) = step.moves.items()
+        if self._may_pass(number, position):
+            return step
+        self._held_next = self._held | {number: max(position, self._reached(number))}
+        last = step.messages[-1].position.after() if step.messages else self.positions[number]
+        return Step(step.messages, {number: last})
+
+    def _may_pass(self, number: int, position: Position) -> bool:
+        count = count_at(self._parts[number].deliveries.consumer.cuts, position.seq)
+        if count > self._passed_count and may_hand_out(
+            count, self._least_count_beside(number, count), len(self._parts)
+        ):
+            self._passed_count = count
+        return count <= self._passed_count
+
+    def _least_count_beside(self, own: int, count: int) -> int:
+        """Return the lowest number by which the next messages of the other partitions are divided."""
+        for number, part in enumerate(self._parts):
+            ahead = part.messages[0].position if part.messages else part.end or NOWHERE
+            seq = max(ahead, self._reached(number)).seq
+            if number != own and (found := count_at(part.deliveries.consumer.cuts, seq)) < count:
+                return found
+        return count
+
+    def _release(self) -> Step | None:
+        for number, position in self._held.items():
+            if self._may_pass(number, position):
+                self._held_next = {other: at for other, at in self._held.items() if other != number}
+                return Step([], {number: position})
+        return None
 
     def _on_growth(self) -> None:
         self._turns.wakeup.wake()
@@ -504,7 +555,10 @@ class OrderedReader:
             for number, point in enumerate(points[barrier]):
                 self.has_reached(number, point)
         passed = replica_order.passed_without(
-            barrier, self._stopped, self.positions, points[barrier]
+            barrier,
+            self._stopped,
+            [*map(self._reached, range(len(self.positions)))],
+            points[barrier],
         )
         if passed and barrier in self._stopped.values():
             raise self._incomplete([barrier], f"in partition {passed[0]} was skipped or lost")

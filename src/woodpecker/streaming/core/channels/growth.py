@@ -15,6 +15,8 @@ from there on. A cut for a higher number also stands for all lower ones that a p
   under it unless that is forced, and it neither begins nor is reset before a message that precedes a cut.
 - [C966] A subscription stores what it has acknowledged before the cuts first.
 - [C967] A replica of one partition ends at a cut, unless it accepts growth.
+- [C1238] The position of a replica of the whole channel passes a cut under the same rule as its
+  messages, even in an idle partition. So a bookmark beyond a cut covers all that precedes the growth.
 """
 
 from __future__ import annotations
