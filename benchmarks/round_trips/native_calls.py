@@ -15,6 +15,8 @@ from contextlib import AsyncExitStack
 import woodpecker as wp
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import Message, Subscription
+from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.requests.replicas import RegisterReplica, ReplicaRef
 
 SCENES = {}
 
@@ -144,6 +146,19 @@ plain(
     lambda it, n: it.channel.delete_subscription(f"s{n}"),
     subscriptions,
 )
+
+
+async def replicas(native):
+    async def register(n):
+        ref = ReplicaRef(channel="t", name=f"r{n}")
+        await ask_coordinator(native.client.environment, RegisterReplica(replica=ref), "register")
+
+    await native.each(register)
+
+
+plain("StreamingClient.replicas", lambda it, n: it.client.replicas(), replicas)
+plain("Channel.replicas", lambda it, n: it.channel.replicas(), replicas)
+plain("Channel.delete_replica", lambda it, n: it.channel.delete_replica(f"r{n}"), replicas)
 plain("Channel.describe_queue", lambda it, n: it.channel.describe_queue(f"q{n}"), queues)
 plain("Channel.alter_queue", lambda it, n: it.channel.alter_queue(f"q{n}", ack_wait_s=77), queues)
 on(

@@ -429,6 +429,7 @@ class StreamingClient(Shown, Handle):
         return [Channel(made, self._portal) for made in self._portal.call(work)]
 
     list_channels = mirror(client_module.StreamingClient.list_channels)
+    replicas = mirror(client_module.StreamingClient.replicas)
     delete_channel = mirror(client_module.StreamingClient.delete_channel)
     broadcast = mirror(client_module.StreamingClient.broadcast)
 
@@ -700,6 +701,8 @@ class Channel(Shown):
     count = mirror(channel_module.Channel.count)
     trim = mirror(channel_module.Channel.trim)
     delete_subscription = mirror(channel_module.Channel.delete_subscription)
+    replicas = mirror(channel_module.Channel.replicas)
+    delete_replica = mirror(channel_module.Channel.delete_replica)
     read_point = mirror(channel_module.Channel.read_point)
 
 

@@ -20,6 +20,11 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.queues.state import QueueState
     from woodpecker.streaming.client.queues.worker import SharedMessage
     from woodpecker.streaming.client.read.deliveries import BatchConsumption, Consumption
+    from woodpecker.streaming.client.replicas.descriptions import (
+        ReplicaDescription,
+        ReplicaNode,
+        ReplicaSnapshot,
+    )
     from woodpecker.streaming.client.replicas.message_list import MessageList
     from woodpecker.streaming.client.replicas.replica import ChannelReplica
     from woodpecker.streaming.client.subscriptions.admin import Lag, SubscriptionState
@@ -47,6 +52,9 @@ __all__ = [
     "Producer",
     "QueueState",
     "Redrive",
+    "ReplicaDescription",
+    "ReplicaNode",
+    "ReplicaSnapshot",
     "SharedMessage",
     "SharedSubscription",
     "Standalone",
@@ -76,6 +84,9 @@ _HOMES = {
     "Producer": "woodpecker.streaming.client.write.producer",
     "QueueState": "woodpecker.streaming.client.queues.state",
     "Redrive": "woodpecker.streaming.client.queues.redrive",
+    "ReplicaDescription": "woodpecker.streaming.client.replicas.descriptions",
+    "ReplicaNode": "woodpecker.streaming.client.replicas.descriptions",
+    "ReplicaSnapshot": "woodpecker.streaming.client.replicas.descriptions",
     "SharedMessage": "woodpecker.streaming.client.queues.worker",
     "SharedSubscription": "woodpecker.streaming.client.queues.shared",
     "Standalone": "woodpecker.streaming.standalone",

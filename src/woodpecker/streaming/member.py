@@ -25,6 +25,7 @@ from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.queues.dead_letters import DeadLetterOutlet
 from woodpecker.streaming.coordinator.context import Refuses, never
+from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLogs
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.channels.modes import RESUME, journals_problem, pin_of, pinned_names
 from woodpecker.streaming.core.cluster.workers import member_of
@@ -173,6 +174,7 @@ class Member:
             env.runtime,
             self._dialer,
             logs.make,
+            hidden_logs=HiddenLogs(env),
             stamps=self.stamps,
             address=address,
             settings=settings,

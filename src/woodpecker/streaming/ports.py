@@ -17,6 +17,7 @@ from woodpecker.streaming.requests import broadcasts as broadcast_requests
 from woodpecker.streaming.requests import holds as hold_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
+from woodpecker.streaming.requests import replicas as replica_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
@@ -213,6 +214,7 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     mirror_requests.PromotePartitions,
     mirror_requests.RevertPartitions,
     split_requests.SplitLog,
+    replica_requests.MeasureBacklog,
     backup_requests.PauseLog,
     backup_requests.RestoreGroup,
     backup_requests.RestoreShareGroup,
@@ -247,4 +249,14 @@ ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     broadcast_requests.CheckBroadcast,
     mirror_requests.PromoteMirror,
     mirror_requests.RevertMirror,
+    replica_requests.RegisterReplica,
+    replica_requests.BeginLoad,
+    replica_requests.EndLoad,
+    replica_requests.ReportDamage,
+    replica_requests.BeginSave,
+    replica_requests.FinishSave,
+    replica_requests.AbortSave,
+    replica_requests.ReportReplicas,
+    replica_requests.DescribeReplicas,
+    replica_requests.DeleteReplica,
 )

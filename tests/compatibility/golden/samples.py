@@ -43,6 +43,7 @@ from tests.compatibility.golden.catalog_samples import (
     RESTORED_LOG,
     TOPIC_DEFAULTS,
 )
+from tests.kit.conformance import replica_requests
 
 from woodpecker.log.formats import endmark, records
 from woodpecker.log.formats.block import PackedBlock, pack
@@ -84,6 +85,7 @@ from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.codec.forks import encode_fork
 from woodpecker.streaming.codec.needs import encode_needs
 from woodpecker.streaming.codec.origins import encode_origin
+from woodpecker.streaming.codec.replicas import encode_head, encode_replica
 from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
 from woodpecker.streaming.core.access.grants import LoginHold, Rules
 from woodpecker.streaming.core.backup.history import Fork
@@ -495,6 +497,16 @@ BINARY = [
         file="stream-start-columns.v1",
         make=lambda: stream_samples.encode_columns(start_samples.COLUMNS),
         value=start_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-replica.v1.json",
+        make=lambda: encode_replica(replica_requests.RECORD),
+        value=replica_requests.RECORD,
+    ),
+    Golden(
+        file="stream-replica-head.v1.json",
+        make=lambda: encode_head(replica_requests.HEAD),
+        value=asdict(replica_requests.HEAD),
     ),
     Golden(
         file="stream-hold-columns.v1",

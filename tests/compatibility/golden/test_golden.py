@@ -34,6 +34,7 @@ from woodpecker.streaming.codec.column import decode_column
 from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.codec.needs import decode_needs
 from woodpecker.streaming.codec.origins import decode_origin
+from woodpecker.streaming.codec.replicas import decode_head, decode_replica
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
@@ -68,6 +69,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "channelsnapshots.v1.json": records.decode_listing,
     # Places are equal if their seqs and indexes are, but every field counts here.
     "snapshothead.v1.json": lambda data: asdict(records.decode_snapshot_head(data)),
+    "stream-replica.v1.json": decode_replica,
+    "stream-replica-head.v1.json": lambda data: asdict(decode_head(data)),
     "proof.v1.json": records.decode_tokens,
     "stream-access-groups.v4.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-issuer-keys.v1.json": partial(stream_records.decode, type_=KeptKeys, where="golden"),

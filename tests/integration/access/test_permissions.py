@@ -45,6 +45,7 @@ from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import holds
 from woodpecker.streaming.requests import mirror as mirror_requests
+from woodpecker.streaming.requests import replicas as replica_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
@@ -304,6 +305,14 @@ async def revert_mirror(service):
     )
 
 
+async def delete_replica(service):
+    ref = replica_requests.ReplicaRef(channel=TOPIC, name=service.fresh("r"))
+    await call(service, "member", replica_requests.RegisterReplica(replica=ref))
+    return replica_requests.DeleteReplica(replica=ref, force=True)
+
+
+REPLICA = {"replica": replica_requests.ReplicaRef(channel=TOPIC, name="state")}
+SAVE = {**REPLICA, "number": 9, "token": "0" * 32}
 NEW_QUEUE = {"ack_wait_ms": 1000, "max_deliveries": 0, "is_committed": True}
 LIFE = {"pchannel": "p0", "term": 1, "incarnation": "none", "epoch": 1}
 TRANSACTION = {"pchannel": "p0", "producer": "p", "epoch": 0, "txn_number": 0}
@@ -347,6 +356,18 @@ GRPC = {
     "RevertPartitions": (NO_USER, fixed(mirror_requests.RevertPartitions(pchannel="p0"))),
     "Broadcast": (WRITE, unary(broadcast)),
     "SendBroadcast": (WRITE, unary(barrier)),
+    "RegisterReplica": (MANAGE, fixed(replica_requests.RegisterReplica(**REPLICA))),
+    "BeginLoad": (READ, fixed(replica_requests.BeginLoad(**REPLICA, session="s"))),
+    "EndLoad": (READ, fixed(replica_requests.EndLoad(**REPLICA, session="s"))),
+    "ReportDamage": (MANAGE, fixed(replica_requests.ReportDamage(**SAVE, problem="lost"))),
+    # A saver needs both `read` and `manage`.
+    "BeginSave": (NO_USER, fixed(replica_requests.BeginSave(**REPLICA, session="s"))),
+    "FinishSave": (MANAGE, fixed(replica_requests.FinishSave(**SAVE))),
+    "AbortSave": (MANAGE, fixed(replica_requests.AbortSave(**SAVE))),
+    "ReportReplicas": (ANY_USER, fixed(replica_requests.ReportReplicas())),
+    "DescribeReplicas": (READ | MANAGE, fixed(replica_requests.DescribeReplicas(channel=TOPIC))),
+    "DeleteReplica": (MANAGE, unary(delete_replica)),
+    "MeasureBacklog": (NO_USER, unary(of_channel(replica_requests.MeasureBacklog))),
     "CheckBroadcast": (ANY_USER, fixed(CheckBroadcast(id=1))),
     "GetBroadcast": (WRITE, get_broadcast),
     "CreateChannel": (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.kit.conformance import work_samples
+from tests.kit.conformance import replica_requests, work_samples
 from tests.kit.conformance.mirror_samples import MIRROR_EXCHANGES
 from tests.kit.conformance.queue_samples import QUEUE_EXCHANGES
 from tests.kit.conformance.split_samples import HOT, SPLIT_EXCHANGES
@@ -718,6 +718,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         ),
         _BROADCAST,
     ),
+    *replica_requests.SAMPLES,
     (CheckBroadcast(id=4), BroadcastChecked(is_finished=True)),
     (requests.GetBroadcast(key="change-2"), _BROADCAST),
     (requests.ListBroadcasts(), requests.BroadcastList(broadcasts=[_BROADCAST])),

@@ -15,6 +15,7 @@ from woodpecker.streaming.core.access.grants import MEMBER, Rules, Who
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast
 from woodpecker.streaming.requests.modes import CheckMode
+from woodpecker.streaming.requests.replicas import ReplicaRef, ReplicaReport, ReportReplicas
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 CHANNELS = [
@@ -22,9 +23,11 @@ CHANNELS = [
     for number, name in enumerate(["a.x", "a.x:1", "a.y", "b.x", "b.x:1"])
 ]
 ANN = Who(user="ann")
+REPLICA = ReplicaRef(channel="b.x", name="state")
 GIVEN: dict[str, Any] = {
     "name": "b.x", "names": ["a.x", "b.x"], "targets": ["b.x"], "key": "k", "request": "r", "payload": b"",
-    "pchannel": "p0", "node": "n", "id": 1, "count": 2,
+    "pchannel": "p0", "node": "n", "id": 1, "count": 2, "replica": REPLICA, "channel": "b.x",
+    "reports": [ReplicaReport(replica=REPLICA, session="s")],
 }  # fmt: skip
 
 
@@ -44,7 +47,7 @@ async def answer(request: Any) -> Any:
         return requests.Channels(channels=found[: request.limit], more=len(found) > request.limit)
     if isinstance(request, requests.Broadcast | requests.GetBroadcast):
         return requests.BroadcastInfo(id=1, key=request.key, state="done")
-    return "done"
+    return request if isinstance(request, ReportReplicas) else "done"
 
 
 async def ask(authorizer: Authorizer, request: Any, who: Who = ANN) -> Any:
@@ -79,7 +82,7 @@ async def test_no_request_tells_or_does_what_was_not_granted(kind: type[Any]) ->
         assert error.refusal.kind in (ErrorCode.DENIED, ErrorCode.NOT_FOUND)  # noqa: PT017  some are answered
     else:
         asked = (requests.Locate, requests.ListChannels, requests.GetBroadcast)
-        assert kind in (*asked, CheckMode, CheckBroadcast)
+        assert kind in (*asked, CheckMode, CheckBroadcast, ReportReplicas)
         assert "b." not in str(found)
     assert await ask(authorizer, made(kind), MEMBER)
 

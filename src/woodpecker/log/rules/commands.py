@@ -43,6 +43,7 @@ class CreateLog:
     options: Options
     attributes: dict[str, str]
     storage: str = ""
+    claim: Claim | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -195,6 +195,7 @@ def _create(manifest: Manifest | None, command: CreateLog) -> Answer:
         options=command.options,
         attributes=dict(command.attributes),
         storages=(command.storage,),
+        claim=command.claim,
         graves=manifest.graves if manifest is not None else (),
     )
 

@@ -16,6 +16,7 @@ from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal, outdated, unread
 from woodpecker.streaming.auth.channel_quotas import Adding, Ask
 from woodpecker.streaming.auth.denials import explain
+from woodpecker.streaming.auth.replicas import AboutReplicas, OfOneReplica, ask_about_replicas
 from woodpecker.streaming.core.access.grants import Grant, Right
 from woodpecker.streaming.core.access.names import producer_prefix
 from woodpecker.streaming.core.access.permissions import Action
@@ -33,6 +34,7 @@ from woodpecker.streaming.requests.backup import FinishRestore
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 from woodpecker.streaming.requests.modes import CheckMode
+from woodpecker.streaming.requests.replicas import DeleteReplica, FinishSave, ReportDamage
 from woodpecker.streaming.requests.retention import (
     GetDefaultRetention,
     SetDefaultRetention,
@@ -67,6 +69,9 @@ ACTS: dict[type[Request[Any]], str] = {
     requests.CreateChannel: "create channel",
     requests.ChangeChannel: "change channel",
     requests.DeleteChannel: "delete channel",
+    DeleteReplica: "delete replica",
+    FinishSave: "save replica",
+    ReportDamage: "report a damaged snapshot of replica",
     FinishRestore: "restore channel",
     PromoteMirror: "promote mirror",
     RevertMirror: "revert mirror",
@@ -95,6 +100,8 @@ async def ask_as(
         raise Refused(outdated())
     kind = type(request)
     about = next((str(getattr(request, a)) for a in _NAMES if getattr(request, a, "")), "")
+    if isinstance(request, OfOneReplica):
+        about = f"{request.replica.name[:200]} of {request.replica.channel[:300]}"
     if isinstance(request, Adding):
         # Quotas come after permissions, so that a refusal reveals nothing about hidden names.
         ask = partial(_within_quotas, authorizer, ask)
@@ -172,6 +179,15 @@ async def _ask_as(
     # These callers may do everything.
     if principal.who.is_member or authorizer.is_open:
         return await ask(request)
+    if isinstance(request, AboutReplicas):
+        check = partial(_check, authorizer, ask=ask)
+        return await ask_about_replicas(authorizer, request, ask, check)
+    return await _ask_as_user(authorizer, principal, request, ask)
+
+
+async def _ask_as_user(
+    authorizer: Authorizer, principal: Principal, request: Request[Any], ask: Ask
+) -> Any:  # noqa: ANN401
     match request:
         case _ if isinstance(request, _OF_OPERATORS):
             authorizer.check(

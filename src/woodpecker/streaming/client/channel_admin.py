@@ -1,4 +1,4 @@
-"""The methods of a channel that count and trim its messages and administer its subscriptions."""
+"""The methods of a channel that count and trim its messages and administer its readers."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.queues.admin import QueueAdmin
 from woodpecker.streaming.client.read.bounds import StartInput, parse_lasting_start
+from woodpecker.streaming.client.replicas import descriptions
+from woodpecker.streaming.client.replicas.descriptions import ReplicaDescription
 from woodpecker.streaming.client.subscriptions.admin import (
     Lag,
     SubscriptionAdmin,
@@ -134,6 +136,40 @@ class ChannelAdmin(QueueAdmin):
         await self._admin_of(self._info).delete(cursor)
         _, *others = await self._layout.settle(cursor, waits=self._layout.is_whole)
         await together(lambda info: self._admin_of(info).delete(cursor), others)
+
+    async def replicas(self) -> list[ReplicaDescription]:
+        """Describe the replicas that have snapshots, hold messages or run, sorted by name.
+
+        A whole channel also gives the replicas of its single partitions.
+
+        Raises:
+            NotFound: The channel was deleted.
+            Unavailable: The service is unreachable.
+        """
+        return await descriptions.replicas_in(self._env, self._layout)
+
+    async def delete_replica(
+        self, name: str, *, force: bool = False, missing_ok: bool = False
+    ) -> None:
+        """Delete a replica's snapshots, and stop keeping messages for it.
+
+        If a backup is running, that takes effect once it has ended. Parts in a log of another store
+        stay there, and a warning names them.
+
+        Args:
+            name: The name of the replica.
+            force: Delete it even if one of its nodes runs, or if it has the only state of a channel
+                that has lost its first messages.
+            missing_ok: Succeed if there is no such replica.
+        Raises:
+            NotFound: There is no such replica, and ``missing_ok`` is false.
+            InvalidRequest: The deletion needs ``force``, or you may not manage the channel.
+            Unavailable: The service is unreachable.
+            OutcomeUnknown: The replica may have been deleted. Repeat the call with
+                ``missing_ok=True``.
+        """
+        env, layout = self._env, self._layout
+        await descriptions.delete_replica(env, layout, name, force=force, missing_ok=missing_ok)
 
     def _placed(self, position: Position, index: int = 0) -> Position:
         return position.of(origin_of(self._layout.partitions[index]))

@@ -36,6 +36,7 @@ from woodpecker.streaming.client.policy import (
     protection_in,
     settings_in,
 )
+from woodpecker.streaming.client.replicas.descriptions import ReplicaDescription, describe_replicas
 from woodpecker.streaming.core.records import topic_if_first
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.ports import Dialer
@@ -370,8 +371,17 @@ class StreamingClient:
             if not page.more:
                 return names
 
+    async def replicas(self) -> list[ReplicaDescription]:
+        """Describe the replicas of all channels that you may read, sorted by channel and name.
+
+        Raises:
+            Unavailable: The service is unreachable.
+        """
+        self._check()
+        return await describe_replicas(self._env)
+
     async def delete_channel(self, name: str, *, missing_ok: bool = False) -> None:
-        """Delete a channel with all its messages, transactions and subscriptions.
+        """Delete a channel with all its messages, transactions, subscriptions and snapshots.
 
         Raises:
             NotFound: There is no such channel, and ``missing_ok`` is false.

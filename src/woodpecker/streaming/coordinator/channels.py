@@ -6,11 +6,11 @@ import asyncio
 import logging
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from woodpecker.base.runtime.waves import in_waves, together
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
@@ -82,7 +82,8 @@ class ChannelManager:
 
     A creation has three steps, each safe to repeat. It writes the record as CREATING, which fixes
     the vcid, appends ``vc-create`` through the pchannel's leader, and writes the record as ACTIVE.
-    A deletion writes DELETING, appends ``vc-delete``, deletes the cursors and writes a tombstone.
+    A deletion writes DELETING, appends ``vc-delete``, deletes the cursors and snapshots, and writes
+    a tombstone.
 
     A new coordinator loads the catalog, and finishes the channels that it finds between two steps.
     Operations whose caller gave up are finished in the same way. Use it on one event loop.
@@ -92,6 +93,7 @@ class ChannelManager:
         maker: creates more pchannels.
         announce: tells all clients that the channel with this vcid has gained partitions.
         zone_of: returns the zone in which a pchannel is served, or "".
+        drop_snapshots: deletes what the replicas of the channel with this vcid have stored.
     """
 
     def __init__(
@@ -104,7 +106,9 @@ class ChannelManager:
         *,
         zone_of: Callable[[PchannelRecord], str],
         bytes_s: Callable[[PchannelRecord], float],
+        drop_snapshots: Callable[[int], Coroutine[Any, Any, None]],
     ) -> None:
+        self._drop_snapshots = drop_snapshots
         self._records = context.records
         self._runtime = context.runtime
         self._stamps = context.stamps
@@ -464,8 +468,10 @@ class ChannelManager:
         elif record is not None and record.state is Life.DELETING:
             if not record.topic:
                 await self._partitions.delete(record)
-            await self._append(record, "vc-delete")
-            await self._delete_cursors(record)
+            steps = [self._delete_in_log(record)]
+            if not record.topic:
+                steps.append(self._drop_snapshots(record.vcid))
+            await together(lambda step: step, steps)
             seen = await self._advance(name, seen, Life.DELETED)
             self._placing.counts[self._placing.holder(record)] -= 1
         self._unfinished.pop(name, None)
@@ -523,8 +529,9 @@ class ChannelManager:
         stored = await self.catalog.change(name, decide, seen=seen)
         return Seen(record=stored.record, version=stored.version)
 
-    async def _delete_cursors(self, record: VchannelRecord) -> None:
-        """Delete the cursors of a deleted channel, so that they no longer hold back retention."""
+    async def _delete_in_log(self, record: VchannelRecord) -> None:
+        """Delete a channel in its log, and its cursors, so that they do not hold back retention."""
+        await self._append(record, "vc-delete")
         pchannel, vcid = record.pchannel, record.vcid
         listing = ListCursors(pchannel=pchannel, vcid=vcid)
         try:

@@ -10,6 +10,7 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Scheduler
 from woodpecker.log.rules.membership import NodeRecord as JournalRecord
 from woodpecker.observability.base import Observer
+from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLogs
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -66,6 +67,7 @@ class CoordinatorContext:
     runtime: Runtime
     dialer: Dialer
     make_log: MakeLog
+    hidden_logs: HiddenLogs
     settings: StreamSettings
     observer: Observer
     address: str

@@ -72,7 +72,7 @@ class Membership:
         self._lost: set[str] = set()  # nodes whose loss has been logged
         self._links = Jobs(context.runtime, at_once=MOST_NODES)
         self._statuses: dict[str, dict[str, PchannelStatus]] = {}  # of the life in the fleet
-        self._quotas = QuotaTotals()
+        self.quotas = QuotaTotals()
         self._bills: dict[str, Bill | None] = {}
         self._pacings: dict[str, Pacing | None] = {}
         self._memory: dict[str, MemoryReport | None] = {}
@@ -143,7 +143,7 @@ class Membership:
 
     def _drop_reports(self, name: str) -> None:
         self._statuses.pop(name, None)
-        self._quotas.report(name, ())
+        self.quotas.report(name, ())
         self._bills.pop(name, None)
         self._pacings.pop(name, None)
         self._memory.pop(name, None)
@@ -376,10 +376,10 @@ class Membership:
     def _others(self, node: str) -> Sequence[QuotaUsage]:
         """What the nodes beside this one make of each quota."""
         now_ms, nodes = self._runtime.monotonic_ms(), self.fleet.nodes
-        for name in self._quotas.nodes:
+        for name in self.quotas.nodes:
             if name not in nodes or not nodes[name].is_heard(now_ms):
-                self._quotas.report(name, ())
-        return self._quotas.others(node)
+                self.quotas.report(name, ())
+        return self.quotas.others(node)
 
     def _heard(self, frame: NodeStatus) -> None:
         now_ms, off_us = self._runtime.monotonic_ms(), frame.clock_us - self._runtime.now_us()
@@ -396,7 +396,7 @@ class Membership:
         )
         if frame.health is not None:
             self._on_health(frame.health)
-        self._quotas.report(frame.node, frame.quotas)
+        self.quotas.report(frame.node, frame.quotas)
         self._bills[frame.node] = frame.bill
         self._pacings[frame.node] = frame.pacing
         self._memory[frame.node] = frame.memory

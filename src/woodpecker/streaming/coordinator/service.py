@@ -40,6 +40,7 @@ from woodpecker.streaming.coordinator.context import (
     no_journals,
     no_problem,
 )
+from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLogs
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.cluster import election
@@ -74,6 +75,7 @@ class Coordinator:
     Args:
         store: of the metadata. dialer: reaches the nodes.
         make_log: makes the log of that name for a pchannel, or finds it made; its id.
+        hidden_logs: stores the replicas of channels.
         stamps: tells whether the metadata is old. Nobody leads while it is [C452].
         address: where this process serves, for others to be sent to.
         refuses: tells that a leader or node is surely gone.
@@ -94,6 +96,7 @@ class Coordinator:
         dialer: Dialer,
         make_log: MakeLog,
         *,
+        hidden_logs: HiddenLogs,
         stamps: Stamps,
         address: str,
         settings: StreamSettings,
@@ -109,6 +112,7 @@ class Coordinator:
         self._runtime = runtime
         self._dialer = dialer
         self._make_log = make_log
+        self._hidden_logs = hidden_logs
         self._stamps = stamps
         self._address = address
         self._settings = settings
@@ -376,6 +380,7 @@ class Coordinator:
             runtime=self._runtime,
             dialer=self._dialer,
             make_log=self._make_log,
+            hidden_logs=self._hidden_logs,
             settings=self._settings,
             observer=self._observer,
             address=self._address,

@@ -24,11 +24,13 @@ from woodpecker.streaming.coordinator.cutting import Cuts
 from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.coordinator.examining import Examiner
 from woodpecker.streaming.coordinator.forgetting import Forgetter
+from woodpecker.streaming.coordinator.holds import Holds
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.operating import Operations
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.rebalancing import Rebalancer
+from woodpecker.streaming.coordinator.replicas.service import Replicas
 from woodpecker.streaming.core.cluster.election import is_uncontested
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.health import HealthReport
@@ -95,6 +97,11 @@ class CoordinatorTerm:
             self.publisher.announce_growth,
             zone_of=self.balancer.zone_of,
             bytes_s=self.balancer.bytes_s,
+            drop_snapshots=self._drop_snapshots,
+        )
+        catalog = self.channels.catalog
+        self.replicas = Replicas(
+            context, catalog, owners, Holds(catalog, owners), self._level, self.membership.quotas
         )
         self.broadcasts = BroadcastManager(context, owners)
         self._cuts = Cuts(context, owners, self.assigner.records, self.membership.is_writing)
@@ -128,7 +135,7 @@ class CoordinatorTerm:
             requests.ScopeSubscription: self.channels.scope,
             CheckMode: self.channels.modes.check,
             BeginRestore: self.channels.begin_restore,
-            FinishRestore: self.channels.finish_restore,
+            FinishRestore: self._finish_restore,
             PromoteMirror: self._stamped(self.channels.promote),
             RevertMirror: self._stamped(self.channels.revert),
             requests.DescribeCluster: operations.describe,
@@ -146,6 +153,7 @@ class CoordinatorTerm:
             requests.GetBroadcast: self.broadcasts.get,
             requests.ListBroadcasts: self.broadcasts.list,
             requests.ResumeBroadcast: self.broadcasts.resume,
+            **self.replicas.handlers,
         }
 
     def _stamped(self, handler: Handler) -> Handler:
@@ -168,6 +176,20 @@ class CoordinatorTerm:
         except (InvalidRequest, Unavailable) as error:
             raise OutcomeUnknown(f"the default is set, but could not be noted: {error}") from error
         return reply
+
+    async def _finish_restore(self, request: FinishRestore) -> requests.Channel:
+        channel = await self.channels.finish_restore(request)
+        self.replicas.notice(channel.vcid)
+        return channel
+
+    async def _drop_snapshots(self, vcid: int) -> None:
+        await self.replicas.drop(vcid)
+
+    async def _level(self) -> int:
+        """Return the feature level, which an operator may just have raised. Raises: Unavailable."""
+        if self.balancer.level < LEVEL:
+            await self.rebalancer.follow_level()
+        return self.balancer.level
 
     def missing_nodes(self) -> int:
         """Return how many more nodes are expected than are alive."""
@@ -199,6 +221,7 @@ class CoordinatorTerm:
             "assignment": self.assigner.run(),
             "channels": self.channels.run(),
             "broadcasts": self.broadcasts.run(),
+            "replicas": self.replicas.run(),
             "rebalancing": self.rebalancer.run(),
             "cuts": self._cuts.run(),
             "gauges": self._show_gauges(),

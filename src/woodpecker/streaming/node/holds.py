@@ -20,7 +20,7 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.starting import invalid
 from woodpecker.streaming.node.read.locating import offset_at, position_at
 from woodpecker.streaming.node.read.moving_starts import trim
-from woodpecker.streaming.node.read.starts import begin_of, channel_of
+from woodpecker.streaming.node.read.starts import begin_of, channel_of, may_have_gap
 from woodpecker.streaming.node.subscriptions.requests import holds_in
 from woodpecker.streaming.requests import Done
 from woodpecker.streaming.requests.holds import (
@@ -129,8 +129,15 @@ async def _verdict(leader: PchannelLeader, vcid: int, state: StatePosition) -> P
         low=at.low,
         origin=state.origin,
     )
+    if at == Position(0):
+        # An empty state needs the channel's first message, wherever that is [C261].
+        start = Start(form=StartForm.TICK, value=1, origin=state.origin)
     try:
-        await begin_of(leader, vcid, start)
+        begin = await begin_of(leader, vcid, start)
+        if await may_have_gap(leader, vcid, start):
+            name = channel_in(leader.sequencer.fold, vcid).name
+            text = f"the first messages of {name!r} have expired or were trimmed"
+            return PositionVerdict(fit=Fit.TRIMMED, message=text, earliest=begin.position.seq)
     except Refused as error:
         refusal = error.refusal
         if refusal.kind is not ErrorCode.OUT_OF_RANGE and refusal.reason != FOREIGN:

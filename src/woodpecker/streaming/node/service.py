@@ -54,6 +54,7 @@ from woodpecker.streaming.node.queues.opening import open_shared
 from woodpecker.streaming.node.queues.requests import QueueRequests
 from woodpecker.streaming.node.queues.work_stream import WorkStream
 from woodpecker.streaming.node.quotas import Quotas
+from woodpecker.streaming.node.read.backlogs import measure_backlog
 from woodpecker.streaming.node.read.consume_stream import ConsumeStream, as_foreign
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.refusals import refusal_from
@@ -87,6 +88,7 @@ from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, Restore
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.requests.holds import CheckPositions, ListHolds, SetHold
 from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroups, PartitionRequest
+from woodpecker.streaming.requests.replicas import MeasureBacklog
 from woodpecker.streaming.requests.splits import SplitLog
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
@@ -110,6 +112,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     SetHold: set_hold,
     ConfigureShareGroup: configure_share_group,
     ListEnds: list_ends,
+    MeasureBacklog: measure_backlog,
     PauseLog: pause_log,
     RestoreGroup: restore_group,
     RestoreShareGroup: restore_share_group,

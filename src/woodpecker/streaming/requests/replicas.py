@@ -8,7 +8,8 @@ All may be repeated. Each open replica has a random ``session``, which owns its 
 * **Resuming.** If the leaders can continue from the bookmark, nothing needs to be sent.
 * **Saving.** ``BeginSave``, then the parts, then ``FinishSave`` or ``AbortSave``.
 * **Reporting.** A client sends one ``ReportReplicas`` for all its replicas every ``REPORT_MS``.
-  That renews their leases, which otherwise end after ``LEASE_MS``.
+  That renews their leases, which otherwise end after ``LEASE_MS``. Until a node reports another
+  state than LOADING, its lease of ``BeginLoad`` lasts ``LOAD_LEASE_MS``.
 
 ``BeginLoad``, ``EndLoad``, ``ReportReplicas`` and ``DescribeReplicas`` need ``read``, and the others
 ``manage``. Below feature level 11, all but the last two are refused with INVALID. They are refused
@@ -30,10 +31,12 @@ from woodpecker.streaming.core.replicas.records import (
     SnapshotHead,
     SnapshotObject,
 )
+from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests.base import Done, Request
 
 REPORT_MS = 5_000
 LEASE_MS = 30_000
+LOAD_LEASE_MS = 15 * 60_000  # ``load`` may block the event loop that would report
 MOST_REPORTS = 1_000  # in one request
 
 # The states of a node.
@@ -173,8 +176,8 @@ class SaveBegun:
 class BeginSave(Request[SaveBegun]):
     """Asks for the lease to save, before ``save`` is called. It registers the replica if necessary.
 
-    It replaces a lease that the session has already. Refused: DENIED if a quota forbids one more
-    snapshot.
+    It replaces a lease that the session has already. Refused: INVALID with the reason QUOTA, if a
+    quota forbids one more snapshot.
 
     Attributes:
         known: the number of the newest snapshot that the node knows, or 0.
@@ -381,3 +384,27 @@ class DeleteReplica(Request[ReplicaDeleted]):
 
     replica: ReplicaRef
     force: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Backlog:
+    """The number of messages from a position on, and the age of the first."""
+
+    messages: int = 0
+    age_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Backlogs:
+    """One for each position, in their order."""
+
+    backlogs: Sequence[Backlog] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MeasureBacklog(Request[Backlogs]):
+    """The coordinator asks a partition's leader how far some nodes are behind."""
+
+    pchannel: str
+    vcid: int
+    positions: Sequence[Position] = ()

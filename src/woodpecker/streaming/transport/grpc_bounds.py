@@ -21,8 +21,10 @@ VALUES_MAX = 2_500_000  # a batch within the limits of the service has fewer
 LIST_VALUES_MAX = 100_000  # of a request with a user's list of pairs or names
 _WITH_LISTS = {
     "Broadcast", "SendBroadcast", "CreateChannel", "ChangeChannel", "OpenCursor", "OpenShared",
-    "CreateQueue",
+    "CreateQueue", "ReportReplicas",
 }  # fmt: skip
+SNAPSHOT_VALUES_MAX = 250_000  # of a snapshot with the most partitions and objects
+_WITH_POSITIONS = {"BeginLoad", "BeginSave", "FinishSave"}
 STEP_COUNT = 20_000  # the values that one step counts
 VARINT, LENGTH_DELIMITED = 0, 2  # wire types
 FIXED_BYTES = {1: 8, 5: 4}
@@ -67,7 +69,10 @@ class Parser:
 
 def most_values(request: Any) -> int:  # a Descriptor, of either implementation
     """Return the limit for a unary request, all of whose values are converted in one step."""
-    return LIST_VALUES_MAX if request.name.removesuffix("Request") in _WITH_LISTS else VALUES_MAX
+    name = request.name.removesuffix("Request")
+    if name in _WITH_POSITIONS:
+        return SNAPSHOT_VALUES_MAX
+    return LIST_VALUES_MAX if name in _WITH_LISTS else VALUES_MAX
 
 
 def inner_of(descriptor: Any) -> Inner:  # a Descriptor, of either implementation

@@ -54,6 +54,7 @@ from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
 from woodpecker.streaming.requests import partitions as partition_requests
 from woodpecker.streaming.requests import queues as queue_requests
+from woodpecker.streaming.requests import replicas as replica_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.transport.grpc_bounds import Parser, most_values
@@ -65,6 +66,7 @@ from woodpecker.streaming.v1 import (
     manager_pb2,
     mirrors_pb2,
     queues_pb2,
+    replicas_pb2,
     values_pb2,
     work_pb2,
 )
@@ -81,6 +83,7 @@ FILES = (
     assignment_pb2,
     broadcast_pb2,
     queues_pb2,
+    replicas_pb2,
     mirrors_pb2,
 )
 ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
@@ -180,6 +183,7 @@ def _named() -> dict[str, type[Any]]:
             cluster_requests,
             queue_requests,
             retention_requests,
+            replica_requests,
             mode_requests,
             work_frames,
             mirror_requests,

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -11,25 +12,36 @@ from tests.kit.stream_model.replicas.ordering import OrderingModel, Write, copie
 from tests.kit.stream_model.replicas.saving import (
     BEGIN,
     CHECK,
+    CHOOSE,
     COPY,
     CUT,
+    EXAMINE,
+    FOLLOW,
+    HEAD,
     HOLD,
     LIST,
+    PIN,
+    PLAN,
     READ,
     RELEASE,
     UPLOAD,
     SavingModel,
 )
 
-from woodpecker.log.rules import channel_snapshots
-from woodpecker.log.rules.channel_snapshots import Head, SnapshotPosition
-from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.streaming.core.read import replica_order
 from woodpecker.streaming.core.read.replica_order import Front
+from woodpecker.streaming.core.replicas import rules
+from woodpecker.streaming.core.replicas.records import (
+    KeepPolicy,
+    ReplicaRecord,
+    SaveLease,
+    SnapshotHead,
+)
 
-BACKUP: dict[str, Any] = {"seqs": ((1, 1), (2, 2)), "backup_steps": (HOLD, COPY, CUT)}
-RISING = ((1, 1), (1, 2), (2, 2))
-RESTORED: dict[str, Any] = {"seqs": ((1, 2), (3, 2)), "is_restored": True}
+RISING = ((3, 3), (4, 4))
+BACKUP: dict[str, Any] = {"seqs": RISING[:1], "backup_steps": (HOLD, COPY, CUT)}
+LOADING: dict[str, Any] = {"seqs": RISING[:1], "loader_steps": (CHOOSE, PIN, FOLLOW)}
+RESTORED: dict[str, Any] = {"before": ((1, 1), (9, 2)), "cut_off": 2, "seqs": ((3, 3), (9, 3))}
 
 A, B = b"a", b"b"
 # Two keys swap their partitions, and an outdated writer then sends one to its former partition.
@@ -48,40 +60,56 @@ CROSSED = (*copies(1, 0, 1, without=1), *copies(2, 0, 1), Write(1))
 _GROWS_AT = {MOVING: 2, GROWING: 4, STRADDLING: 1, CHAINED: 0}
 
 
-def _by_sum(
-    kept: Kept, new: Head, keep: int, invalid: Kept, newest: Sequence[SnapshotPosition]
-) -> Kept | None:
-    is_behind = sum(one.seq for one in new.places) < sum(one.seq for one in newest)
-    return None if is_behind else channel_snapshots.listed(kept, new, keep, invalid, ())
+def _by_sum(head: SnapshotHead, newest: SnapshotHead | None) -> str:
+    sums = [sum(at.seq for at in one.positions) for one in (head, newest or head)]
+    return "it is behind" if sums[0] < sums[1] else ""
 
 
-def _by_number(kept: Kept, new: Head, keep: int, invalid: Kept, _: object) -> Kept | None:
-    return channel_snapshots.listed(kept, new, keep, invalid, ())
+def _only_positions(head: SnapshotHead, newest: SnapshotHead | None) -> str:
+    return rules.obstacle(replace(head, objects=()), newest)
 
 
-def _any_number(
-    kept: Kept, new: Head, keep: int, _: Kept, newest: Sequence[SnapshotPosition]
-) -> Kept | None:
-    return (new.snapshot, *kept)[:keep] if channel_snapshots.covers(new.places, newest) else None
+def _late_too(record: ReplicaRecord, head: SnapshotHead, *others: Any) -> ReplicaRecord:
+    lease = SaveLease(number=head.number, token=head.token, session="")
+    return replace(rules.listed(replace(record, saving=lease), head, *others), saving=record.saving)
 
 
-def _is_unlisted(kept: Kept, name: str, object_name: str) -> bool:
-    return all(object_name != channel_snapshots.head_name(name, one) for one in kept)
+def _despite_pins(record: ReplicaRecord, *others: Any) -> ReplicaRecord:
+    return replace(rules.listed(record, *others), retired=(), pinned=())
 
 
-def _newest(kept: Kept, _: int) -> StoredSnapshot | None:
-    return kept[0] if kept else None
+def _despite_base(record: ReplicaRecord, *others: Any) -> ReplicaRecord:
+    return replace(rules.aged(record, *others), retired=())
 
 
-def _oldest(kept: Kept, _: int) -> StoredSnapshot | None:
-    return kept[-1] if kept else None
+def _on_any_base(record: ReplicaRecord, lease: SaveLease, keep: KeepPolicy) -> ReplicaRecord:
+    after = rules.begun(record, replace(lease, base=0), keep)
+    return record if after == record else replace(after, saving=lease)
 
 
-def _same_number(
-    kept: Kept, new: Head, keep: int, _: Kept, newest: Sequence[SnapshotPosition]
-) -> Kept | None:
-    is_late = bool(kept) and new.snapshot.seq < kept[0].seq
-    return None if is_late else _any_number(kept, new, keep, (), newest)
+def _any_pin(record: ReplicaRecord, number: int) -> ReplicaRecord:
+    return replace(record, pinned=(number,)) if number else record
+
+
+def _despite_save(record: ReplicaRecord, *others: Any) -> Any:
+    return rules.sweep_of(replace(record, saving=None), *others)
+
+
+def _every_number(record: ReplicaRecord, *others: Any) -> Any:
+    return rules.sweep_of(replace(record, saving=None, next_number=99), *others)
+
+
+def _only_own_objects(record: ReplicaRecord, folder: Any, heads: rules.Heads) -> Any:
+    own = {number: replace(head, objects=head.objects[:1]) for number, head in heads.items()}
+    return rules.sweep_of(record, folder, own)
+
+
+def _newest(record: ReplicaRecord, _: int) -> int:
+    return record.snapshots[0].number
+
+
+def _oldest_listed(record: ReplicaRecord, _: int) -> int:
+    return record.snapshots[-1].number if record.snapshots else rules.START
 
 
 def _among_arrived(fronts: dict[int, Front]) -> tuple[int, int] | None:
@@ -101,6 +129,10 @@ def _saving(name: str, **changes: Any) -> World:
     return World(name=name, make=partial(SavingModel, **changes))
 
 
+def _large(name: str, **changes: Any) -> World:
+    return replace(_saving(name, **(changes | {"seqs": RISING})), is_large=True)
+
+
 def _ordering(name: str, writes: tuple[Write, ...], **changes: Any) -> World:
     make = partial(OrderingModel, writes=writes, grows_at=_GROWS_AT.get(writes), **changes)
     return World(name=name, make=make, goal=OrderingModel.is_done)
@@ -110,19 +142,17 @@ def _broken(world: World) -> Mutant:
     return Mutant(name=world.name, make=world.make, goal=world.goal)
 
 
-def _restored(name: str, **changes: Any) -> World:
-    make = partial(SavingModel, **(RESTORED | changes))
-    return World(name=name, make=make, goal=SavingModel.has_valid_snapshot)
-
-
 _WORLDS = (
     _saving("savers are each ahead in another partition"),
-    _saving("savers of a channel keep two snapshots", seqs=((1, 1), (1, 2), (2, 1)), keep=2),
-    _saving("a replica's subscription stops holding", seqs=((1, 2), (2, 1)), expires_to=(2, 0)),
-    _saving("the slowest saver is furthest ahead", seqs=RISING),
-    _saving("a backup runs beside two savers", **BACKUP),
-    _restored("a listed snapshot is ahead of a restored channel", keep=2),
-    _restored("a restored channel is behind in every partition", seqs=((1, 1),)),
+    _saving("the first snapshots are saved", before=(), seqs=RISING),
+    _saving("only one snapshot is kept", before=((1, 1),), keep=1, seqs=RISING),
+    _saving("a backup runs beside a saver", **BACKUP),
+    _saving("a slow loader runs beside a saver", **LOADING),
+    _large("a backup runs beside two savers", **BACKUP),
+    _large("a slow loader runs beside two savers", **LOADING),
+    _saving("the newest snapshot is reported during a save", seqs=RISING, may_damage=True),
+    _saving("the list shrinks during a save", seqs=RISING, may_shrink=True),
+    _saving("a listed snapshot is ahead of a restored channel", **RESTORED),
     _ordering("a channel grows between barriers", GROWING),
     _ordering("keys move between all partitions", MOVING),
     _ordering("a moved key is written during a barrier", STRADDLING),
@@ -131,23 +161,36 @@ _WORLDS = (
     _ordering("a missing copy makes barriers wait for each other", CROSSED, lacks_copy=True),
 )
 _MUTANTS = (
-    _saving("snapshots are ordered by the sum of their seqs", listed=_by_sum),
-    _saving("snapshots are ordered by their numbers alone", listed=_by_number),
-    _saving("a snapshot with an outdated number is listed", listed=_any_number, seqs=RISING),
-    _saving("two savers list the same number", listed=_same_number, seqs=RISING, keep=2),
-    _saving("every unlisted head is garbage", is_garbage=_is_unlisted),
-    _saving("a head is listed before it is stored", steps=(BEGIN, LIST, UPLOAD)),
-    _saving("the channel is trimmed to the newest snapshot", released_to=_newest, keep=2),
-    _saving("the channel is trimmed before the list is full", released_to=_oldest, keep=2),
-    _saving("a saver ignores a backup", **BACKUP, steps=(BEGIN, UPLOAD, LIST, READ, RELEASE)),
+    _saving("snapshots are ordered by the sum of their seqs", obstacle=_by_sum),
+    _saving("a saver is listed after its lease has ended", listed=_late_too),
+    _saving("a deposed coordinator overwrites the record", swaps=False),
     _saving(
-        "a saver looks for a backup before it reads the list",
-        **BACKUP,
-        steps=(BEGIN, UPLOAD, CHECK, LIST, READ, RELEASE),
+        "a head is listed before it is stored", steps=(PLAN, BEGIN, UPLOAD, EXAMINE, LIST, HEAD)
     ),
-    _saving("a backup makes its cut first", seqs=BACKUP["seqs"], backup_steps=(CUT, COPY, HOLD)),
-    _restored("the seqs of a restored channel count as the same", notices_restore=False, keep=2),
-    _restored("a snapshot that is ahead blocks all others", notices_restore=False, seqs=((1, 1),)),
+    _saving("the parts of a running save are garbage", sweep_of=_despite_save),
+    _saving("the parts of later saves are garbage", sweep_of=_every_number),
+    _saving("a base's objects go with its head", sweep_of=_only_own_objects),
+    _saving("a base is evicted during its save", aged=_despite_base, may_shrink=True),
+    _saving("a save builds on an evicted base", begun=_on_any_base, may_shrink=True),
+    _saving(
+        "a snapshot builds on the newest one",
+        base_for=lambda valid, *_: valid[0],
+        obstacle=_only_positions,
+    ),
+    _saving(
+        "a base that has become the newest is shared", obstacle=_only_positions, may_damage=True
+    ),
+    _saving("a leased snapshot is evicted", **LOADING, listed=_despite_pins),
+    _saving("a lease is taken on an evicted snapshot", **LOADING, pinned=_any_pin),
+    _saving("the channel is trimmed past a leased snapshot", **LOADING, held_from=_oldest_listed),
+    _saving("the channel is trimmed to the newest snapshot", held_from=_newest),
+    _saving("the channel is trimmed before the list is full", before=(), held_from=_oldest_listed),
+    _saving("a coordinator ignores a backup", **BACKUP, release_steps=(READ, RELEASE)),
+    _saving(
+        "a coordinator looks for a backup first", **BACKUP, release_steps=(CHECK, READ, RELEASE)
+    ),
+    _saving("a backup makes its cut first", seqs=RISING, backup_steps=(CUT, HOLD, COPY)),
+    _saving("the seqs of a restored channel count as the same", **RESTORED, notices_restore=False),
     _ordering("a barrier is applied at its first copy", GROWING, is_complete=lambda *_: True),
     _ordering("only one partition passes a barrier", GROWING, passes_all_copies=False),
     _ordering("a merge does not wait for tick signals", MOVING, next_in_order=_among_arrived),

@@ -73,6 +73,16 @@ class Log:
         return Position(seq=len(written) - 1, tick=len(written) - 1)
 
 
+class NoHiddenLogs:
+    """These coordinators have no logs, and so their channels have no replicas."""
+
+    async def vcids(self):
+        return []
+
+    async def find(self, _vcid):
+        return None
+
+
 class FakeNode:
     """A streaming node without logs: declarative, one wish per pchannel, slow as told.
 
@@ -327,6 +337,7 @@ class World:
             self.runtime,
             self.network.dialer(name),
             self.make_log,
+            hidden_logs=NoHiddenLogs(),
             stamps=Stamps(
                 StreamRecords(FaultyMetadata(self.calm, self.faults), self.runtime),
                 self.objects,

@@ -25,7 +25,15 @@ from woodpecker.streaming.v1 import assignment_pb2, handler_pb2, values_pb2
 
 PRODUCE = STREAMS[StreamKind.PRODUCE]
 CONSUME = STREAMS[StreamKind.CONSUME]
-PAIRS = {"ShareSetting", "SeqRange", "PositionRange", "Property", "Attribute", "TxnParticipant"}
+PAIRS = {
+    "ShareSetting",
+    "SeqRange",
+    "PositionRange",
+    "Property",
+    "Attribute",
+    "TxnParticipant",
+    "SeqAndIndex",
+}
 WRAPPERS = {
     wrapper.message.DESCRIPTOR.name
     for method in STREAMS.values()

@@ -45,6 +45,7 @@ class Action(StrEnum):
     CREATE = "create"
     DELETE = "delete"
     TRIM = "trim"
+    MANAGE_REPLICAS = "save or delete the replicas of"
     ADD_PARTITIONS = "add partitions to"
     SEE_SETTINGS = "see the settings of"
     CONFIGURE = "configure"
@@ -87,6 +88,7 @@ NEEDS = {
     Action.CREATE: Need(Resource.TOPIC, Operation.CREATE, Right.MANAGE),
     Action.DELETE: Need(Resource.TOPIC, Operation.DELETE, Right.MANAGE),
     Action.TRIM: Need(Resource.TOPIC, Operation.DELETE, Right.MANAGE),
+    Action.MANAGE_REPLICAS: Need(Resource.TOPIC, Operation.DELETE, Right.MANAGE),
     Action.ADD_PARTITIONS: Need(Resource.TOPIC, Operation.ALTER, Right.MANAGE),
     Action.SEE_SETTINGS: Need(Resource.TOPIC, Operation.DESCRIBE_CONFIGS),
     Action.CONFIGURE: Need(Resource.TOPIC, Operation.ALTER_CONFIGS, Right.MANAGE),

@@ -8,6 +8,7 @@ from woodpecker.streaming.core.access.quotas import QuotaUsage, together
 
 # Totals that have not changed are repeated this often, so that nodes keep trusting them.
 RESEND_MS = 5_000.0
+_SNAPSHOTS = ""  # they are counted like a node, which never has this name
 
 
 class QuotaTotals:
@@ -22,7 +23,7 @@ class QuotaTotals:
     @property
     def nodes(self) -> Collection[str]:
         """The nodes that use any quota."""
-        return tuple(self._reports)
+        return tuple(node for node in self._reports if node != _SNAPSHOTS)
 
     def report(self, node: str, uses: Sequence[QuotaUsage]) -> None:
         """Replace a node's report. An empty one forgets the node."""
@@ -32,6 +33,14 @@ class QuotaTotals:
         for names in {**before, **after}:
             if before.get(names) != after.get(names):
                 self._change(names, node, after.get(names))
+
+    def report_snapshots(self, uses: Sequence[QuotaUsage]) -> None:
+        """Replace what the snapshots of replicas take."""
+        self.report(_SNAPSHOTS, uses)
+
+    def kept_bytes(self, names: str) -> int:
+        """Return the bytes that are kept under a quota."""
+        return self._totals[names].kept_bytes if names in self._totals else 0
 
     def others(self, node: str) -> Sequence[QuotaUsage]:
         """Return the use of each quota by all nodes but this one."""

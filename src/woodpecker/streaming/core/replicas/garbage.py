@@ -7,10 +7,10 @@ ends. So garbage stays garbage, and a record that was read at any earlier time m
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.replicas.names import number_of
+from woodpecker.streaming.core.replicas.names import OBJECT_PREFIX, is_head, is_part, number_of
 from woodpecker.streaming.core.replicas.records import SnapshotFolder
 
 
@@ -36,3 +36,16 @@ def garbage(sweep: FolderSweep, names: Iterable[str]) -> list[str]:
         and (number := number_of(prefix, name)) is not None
         and number < sweep.below
     ]
+
+
+def strays(names: Collection[str], replica_ids: Iterable[str]) -> list[str]:
+    """Return the parts in a hidden log that no replica owns, given the records after its listing.
+
+    A folder with a head stays, because its record may be lost and await a repair.
+    """
+    owned = {*replica_ids, *(_id_in(name) for name in names if is_head(name))}
+    return [name for name in names if is_part(name) and _id_in(name) not in owned]
+
+
+def _id_in(name: str) -> str:
+    return name.removeprefix(OBJECT_PREFIX).partition("/")[0]

@@ -97,14 +97,12 @@ class ListedSnapshot:
     Attributes:
         state_us: its state has no message with a later tick.
         problem: why it is damaged, or "". The next listing evicts it.
-        evicted_ms: when it left the list, or 0.
     """
 
     number: int
     token: str
     state_us: int = 0
     problem: str = ""
-    evicted_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,7 +130,7 @@ class ReplicaRecord:
         pinned: the numbers of the snapshots that nodes are loading, or catching up from. 0 stands
             for the start of the channel. Only the coordinator's memory says which nodes those are.
         folders: those in users' logs that may have objects of it, and that it may clean.
-        stored_bytes: the size of the heads and objects that it needed when it was last listed.
+        stored_bytes: the size of the listed snapshots' roots and objects in the service's store.
         is_deleting: it is only left until its holds and objects are gone.
     """
 

@@ -1,0 +1,176 @@
+"""Describes replicas for operators, and asks the leaders how far their nodes are behind."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import NamedTuple
+
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.waves import in_pool
+from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.coordinator.owners import Owners
+from woodpecker.streaming.coordinator.replicas.keeper import Keeper
+from woodpecker.streaming.coordinator.replicas.partitions import (
+    AT_ONCE,
+    FollowedPartitions,
+    position_of,
+)
+from woodpecker.streaming.coordinator.replicas.releasing import read_heads
+from woodpecker.streaming.core.bookmarks import bookmark_of, positions_in
+from woodpecker.streaming.core.records import VchannelRecord, partition_number
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.replicas import rules
+from woodpecker.streaming.core.replicas.nodes import Nodes, Sighting
+from woodpecker.streaming.core.replicas.records import ListedSnapshot, SnapshotHead
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.requests.replicas import (
+    MOST_REPORTS,
+    Backlog,
+    MeasureBacklog,
+    ReplicaInfo,
+    ReplicaNodeInfo,
+    SnapshotInfo,
+)
+
+MEASURING_S = 3.0  # a lag that takes longer to find is unknown
+
+Place = tuple[VchannelRecord, Position]
+
+
+class Subject(NamedTuple):
+    """One replica. It has a keeper only if its channel has a hidden log."""
+
+    name: str
+    partitions: FollowedPartitions
+    nodes: Nodes
+    keeper: Keeper | None
+
+
+async def describe(
+    runtime: Runtime,
+    owners: Owners,
+    topics: Sequence[VchannelRecord],
+    subjects_of: Callable[[VchannelRecord], Awaitable[list[Subject]]],
+) -> list[ReplicaInfo]:
+    """Describe the replicas of some channels. Raises: the errors of the store."""
+
+    async def of_topic(topic: VchannelRecord) -> list[Subject]:
+        with suppress(Refused):  # it has just been deleted
+            return await subjects_of(topic)
+        return []
+
+    subjects = [one for found in await in_pool(of_topic, topics, AT_ONCE) for one in found]
+    stored = await in_pool(_stored, subjects, AT_ONCE)
+    seen = [[(one, _places(of, one)) for one in of.nodes.seen.values()] for of in subjects]
+    places = (place for nodes in seen for _, own in nodes for place in own)
+    backlogs = await _measure(owners, places)
+    infos = []
+    for subject, info, nodes in zip(subjects, stored, seen, strict=True):
+        found = [
+            _node(runtime, subject, one, [backlogs.get((at.vcid, place)) for at, place in own])
+            for one, own in nodes
+        ]
+        if info.is_registered or found:
+            infos.append(replace(info, nodes=sorted(found, key=lambda node: node.node)))
+    return infos
+
+
+async def _stored(subject: Subject) -> ReplicaInfo:
+    partitions, keeper = subject.partitions, subject.keeper
+    info = ReplicaInfo(
+        channel=partitions.channel, name=subject.name, partition=partitions.partition
+    )
+    if keeper is None or (record := keeper.record) is None or record.is_deleting:
+        return info
+    heads, problems = await read_heads(keeper.log, record, rules.needed(record))
+    snapshots = [
+        replace(
+            _snapshot(one, heads.get(one.number), partitions.first_number),
+            problem=one.problem or problems.get(one.number, ""),
+            is_retired=one in record.retired,
+        )
+        for one in sorted(rules.needed(record), key=lambda one: -one.number)
+    ]
+    return replace(
+        info,
+        is_registered=True,
+        keep=record.keep,
+        stored_bytes=record.stored_bytes,
+        snapshots=snapshots,
+        problem=keeper.problem,
+    )
+
+
+def _snapshot(listed: ListedSnapshot, head: SnapshotHead | None, first: int) -> SnapshotInfo:
+    if head is None:
+        return SnapshotInfo(number=listed.number)
+    positions = [position_of(saved, at) for at, saved in enumerate(head.positions, first)]
+    tombstones = [saved.tombstones_end for saved in head.positions]
+    return SnapshotInfo(
+        number=head.number,
+        saved_ms=head.saved_ms,
+        size=head.size,
+        messages=head.messages,
+        node=head.node,
+        form=head.form,
+        bookmark=bookmark_of(positions, tombstones, head.messages) if positions else "",
+        log=head.folder.log,
+        store=head.folder.store,
+    )
+
+
+def _places(subject: Subject, seen: Sighting) -> list[Place]:
+    """Return where a node stands in each partition, or nothing if that is unknown."""
+    try:
+        named = {at.partition: at for at in positions_in(seen.report.bookmark)}
+        records = subject.partitions.records()
+    except (InvalidRequest, Refused):
+        return []
+    return [(record, named.get(partition_number(record), Position(0))) for record in records]
+
+
+async def _measure(owners: Owners, places: Iterable[Place]) -> dict[tuple[int, Position], Backlog]:
+    """Ask each leader once for all nodes. What a leader does not answer in time is left out."""
+    wanted: dict[int, tuple[VchannelRecord, set[Position]]] = {}
+    for record, position in places:
+        wanted.setdefault(record.vcid, (record, set()))[1].add(position)
+    found: dict[tuple[int, Position], Backlog] = {}
+
+    async def ask(vcid: int) -> None:
+        record, positions = wanted[vcid][0], sorted(wanted[vcid][1])[:MOST_REPORTS]
+        request = MeasureBacklog(pchannel=owners.holder(record), vcid=vcid, positions=positions)
+        with suppress(Refused):
+            reply = await owners.call(request.pchannel, lambda _: request, patience_ms=0)
+            found.update(zip(((vcid, at) for at in positions), reply.backlogs, strict=True))
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(MEASURING_S):
+            await in_pool(ask, list(wanted), AT_ONCE)
+    return found
+
+
+def _node(
+    runtime: Runtime, subject: Subject, seen: Sighting, backlogs: Sequence[Backlog | None]
+) -> ReplicaNodeInfo:
+    report, now_ms = seen.report, runtime.monotonic_ms()
+    record = subject.keeper and subject.keeper.record
+    loading = subject.nodes.load_of(report.session, now_ms)
+    known = [backlog for backlog in backlogs if backlog is not None]
+    is_known = 0 < len(known) == len(backlogs)
+    return ReplicaNodeInfo(
+        node=report.node,
+        session=report.session[:8],  # whoever knows all of it could end the node's leases
+        state=report.state,
+        bookmark=report.bookmark,
+        error=report.error,
+        silent_ms=int(now_ms - seen.heard_ms),
+        unmoved_ms=int(now_ms - seen.moved_ms),
+        lag_messages=sum(backlog.messages for backlog in known) if is_known else -1,
+        lag_ms=max(backlog.age_ms for backlog in known) if is_known else -1,
+        loading_number=-1 if loading is None else loading,
+        is_saving=bool(record and record.saving and record.saving.session == report.session),
+        failed_saves=report.failed_saves,
+    )

@@ -1,0 +1,515 @@
+"""The coordinator's handlers for replicas, and its table of them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+from weakref import WeakValueDictionary
+
+from woodpecker.errors import WoodpeckerError
+from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.coordinator.changing import no_channel
+from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.coordinator.holds import Holds
+from woodpecker.streaming.coordinator.jobs import Jobs
+from woodpecker.streaming.coordinator.owners import Owners
+from woodpecker.streaming.coordinator.replicas import describing, releasing
+from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLog
+from woodpecker.streaming.coordinator.replicas.keeper import LATE_MS, RETRY_MS, Keeper
+from woodpecker.streaming.coordinator.replicas.partitions import FollowedPartitions, gone
+from woodpecker.streaming.coordinator.replicas.releasing import Postponed
+from woodpecker.streaming.core.access.grants import Rules, quotas_of
+from woodpecker.streaming.core.access.quotas import SETTLED_MS, QuotaUsage, kept_problem
+from woodpecker.streaming.core.cluster.quota_totals import QuotaTotals
+from woodpecker.streaming.core.features import REPLICAS, needs_level
+from woodpecker.streaming.core.records import Life, VchannelRecord, partition_number
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.replicas import limits, rules
+from woodpecker.streaming.core.replicas.nodes import Nodes
+from woodpecker.streaming.core.replicas.records import WHOLE
+from woodpecker.streaming.requests import Done, Request
+from woodpecker.streaming.requests import replicas as requests
+from woodpecker.streaming.requests.replicas import LEASE_MS, REPORT_MS, ReplicaRef, ReplicaReport
+
+TICK_MS = 1_000
+RESCAN_MS = 24 * 3_600_000
+JOBS_AT_ONCE = 8
+MOST_REPLICAS = 20_000  # of one channel
+MOST_REPORTED = 100_000  # the replicas whose nodes are remembered
+DESCRIBED_AT_ONCE = 200  # replicas in one reply, unless one channel has more
+
+Key = tuple[str, int]
+"""The name and partition of a replica."""
+
+_log = logging.getLogger("woodpecker.replica")
+
+
+class _Channel:
+    """A channel that has a hidden log, and the keepers of its replicas."""
+
+    def __init__(self, topic: VchannelRecord, log: HiddenLog) -> None:
+        self.topic = topic
+        self.log = log
+        self.keepers: dict[Key, Keeper] = {}
+        self.strays_ms = math.inf  # when its stray parts are to be swept
+
+
+class Replicas:
+    """Answers the requests of ``requests/replicas.py``, and tends the replicas in the background.
+
+    Use it on one event loop.
+
+    Args:
+        level: returns the store's feature level.
+        quotas: is told what the snapshots take, and knows what the channels keep.
+    """
+
+    def __init__(
+        self,
+        context: CoordinatorContext,
+        catalog: ChannelCatalog,
+        owners: Owners,
+        holds: Holds,
+        level: Callable[[], Awaitable[int]],
+        quotas: QuotaTotals,
+    ) -> None:
+        self._context = context
+        self._runtime = context.runtime
+        self._logs = context.hidden_logs
+        self._catalog = catalog
+        self._owners = owners
+        self._holds = holds
+        self._level = level
+        self._quotas = quotas
+        self._channels: dict[int, _Channel] = {}
+        self._nodes: dict[int, dict[Key, Nodes]] = {}  # by vcid
+        self._reported = 0  # the number of those ``Nodes``
+        self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
+        self._unread: set[int] = set()  # the vcids of hidden logs that are yet to be read
+        self._jobs = Jobs(context.runtime, at_once=JOBS_AT_ONCE)
+        self._has_work = asyncio.Event()
+        self._scanned = asyncio.Event()
+        self._heard_since_ms = context.runtime.monotonic_ms()
+        self._counted_by: Rules | None = None  # None once a size has changed
+
+    @property
+    def handlers(self) -> Mapping[type[Request[Any]], Callable[[Any], Awaitable[Any]]]:
+        """The handler of each request."""
+        return {
+            requests.RegisterReplica: self._register,
+            requests.BeginLoad: self._begin_load,
+            requests.EndLoad: self._end_load,
+            requests.ReportDamage: self._report_damage,
+            requests.BeginSave: self._begin_save,
+            requests.FinishSave: self._finish_save,
+            requests.AbortSave: self._abort_save,
+            requests.ReportReplicas: self._report,
+            requests.DescribeReplicas: self.describe,
+            requests.DeleteReplica: self._delete,
+        }
+
+    # --- finding a replica ---
+
+    def _resolve(self, ref: ReplicaRef) -> tuple[VchannelRecord, Key]:
+        """Return the record of a replica's whole channel, and its key. Raises: Refused."""
+        channels = self._catalog.channels
+        first = channels.get(ref.channel)
+        topic = first and channels.get(first.topic or first.name)
+        if first is None or topic is None or topic.state is not Life.ACTIVE:
+            raise gone(ref.channel) if ref.vcid else no_channel(ref.channel)
+        if ref.vcid not in (0, first.vcid):
+            raise gone(ref.channel)
+        is_whole = ref.is_whole and not first.topic
+        return topic, (ref.name, WHOLE if is_whole else partition_number(first))
+
+    async def keeper(self, ref: ReplicaRef, *, creates: bool = False) -> Keeper | None:
+        """Return a replica's keeper, or None if its channel has no hidden log and gets none."""
+        limits.check_ref(ref)
+        if await self._level() < REPLICAS:
+            raise _invalid(needs_level("a replica with snapshots", REPLICAS))
+        await self._catalog.wait_loaded()
+        await self._catalog.find([ref.channel])
+        topic, key = self._resolve(ref)
+        if (channel := await self._channel(topic, creates=creates)) is None:
+            return None
+        if key not in channel.keepers and len(channel.keepers) >= MOST_REPLICAS:
+            raise _invalid(
+                f"channel {topic.name!r} has {MOST_REPLICAS:,} replicas: delete those that are no "
+                "longer used with `woodpecker replica delete`"
+            )
+        return self._keeper_in(channel, key)
+
+    def _keeper_in(self, channel: _Channel, key: Key) -> Keeper:
+        if key not in channel.keepers:
+            partitions = self._partitions(channel.topic, key[1])
+            nodes = self._nodes_of(channel.topic.vcid, key)
+            channel.keepers[key] = Keeper(channel.log, partitions, key[0], nodes, self._recount)
+        return channel.keepers[key]
+
+    def _partitions(self, topic: VchannelRecord, partition: int) -> FollowedPartitions:
+        return FollowedPartitions(self._catalog, self._owners, self._holds, topic, partition)
+
+    def _nodes_of(self, vcid: int, key: Key) -> Nodes:
+        known = self._nodes.setdefault(vcid, {})
+        if key not in known:
+            known[key] = Nodes()
+            self._reported += 1
+            self._has_work.set()
+        return known[key]
+
+    async def _channel(self, topic: VchannelRecord, *, creates: bool = False) -> _Channel | None:
+        vcid = topic.vcid
+        if vcid in self._channels:
+            return self._channels[vcid]
+        async with self._turns.setdefault(vcid, asyncio.Lock()):
+            if vcid in self._channels:
+                return self._channels[vcid]
+            self._partitions(topic, WHOLE).records()
+            found = await self._logs.find(vcid)
+            log = found or (await self._logs.create(vcid) if creates else None)
+            if log is None:
+                self._unread.discard(vcid)
+                return None
+            channel = _Channel(topic, log)
+            for seen in await log.records() if found else ():
+                if seen.record is not None:
+                    self._keeper_in(channel, (seen.record.name, seen.record.partition)).note(seen)
+            self._channels[vcid] = channel
+            self._unread.discard(vcid)
+            self._recount()
+            return channel
+
+    # --- handlers ---
+
+    async def _register(self, request: requests.RegisterReplica) -> Done:
+        limits.check_keep(request.keep)
+        keeper = await self.keeper(request.replica, creates=True)
+        assert keeper is not None
+        await keeper.register(request.keep)
+        return Done()
+
+    async def _begin_load(self, request: requests.BeginLoad) -> requests.LoadBegun:
+        limits.check_session(request.session)
+        keeper = await self.keeper(request.replica)
+        return requests.LoadBegun() if keeper is None else await keeper.begin_load(request)
+
+    async def _end_load(self, request: requests.EndLoad) -> Done:
+        if keeper := await self.keeper(request.replica):
+            await keeper.end_load(request.session)
+        return Done()
+
+    async def _report_damage(self, request: requests.ReportDamage) -> Done:
+        if keeper := await self.keeper(request.replica):
+            await keeper.note_damage(request)
+        return Done()
+
+    async def _begin_save(self, request: requests.BeginSave) -> requests.SaveBegun:
+        limits.check_beginning(request)
+        store = None
+        if request.log:
+            is_here = await self._logs.is_here(request.log, request.log_id)
+            store = "" if is_here else rules.clipped(request.store) or "another store"
+        keeper = await self.keeper(request.replica, creates=True)
+        assert keeper is not None
+        over_quota = None if store else self._over_quota(keeper.partitions.channel)
+        return await keeper.begin_save(request, store, over_quota)
+
+    async def _finish_save(self, request: requests.FinishSave) -> requests.SaveEnded:
+        limits.check_finish(request)
+        keeper = await self.keeper(request.replica)
+        return _NOT_LISTED if keeper is None else await keeper.finish_save(request)
+
+    async def _abort_save(self, request: requests.AbortSave) -> requests.SaveEnded:
+        keeper = await self.keeper(request.replica)
+        return _NOT_LISTED if keeper is None else await keeper.abort_save(request)
+
+    async def _report(self, request: requests.ReportReplicas) -> requests.ReplicasReported:
+        limits.check_reports(request)
+        await self._catalog.wait_loaded()
+        lost = []
+        for report in request.reports:
+            with suppress(Refused):
+                if not self._hear(limits.bounded(report)):
+                    lost.append(report.session)
+        return requests.ReplicasReported(lost_saves=lost)
+
+    def _hear(self, report: ReplicaReport) -> bool:
+        """Note a report, and return False if its save has lost the lease. Raises: Refused."""
+        topic, key = self._resolve(report.replica)
+        known, now_ms = self._nodes.get(topic.vcid, {}), self._runtime.monotonic_ms()
+        is_closed = report.state == requests.CLOSED
+        if key in known or (self._reported < MOST_REPORTED and not is_closed):
+            self._nodes_of(topic.vcid, key).hear(report, now_ms)
+        # A node that is being seeded has its lease under another name.
+        loaded = known.get((report.loading or key[0], key[1]))
+        if loaded is not None and is_closed:
+            loaded.end_load(report.session)
+        elif loaded is not None and report.loading:
+            loaded.renew_load(report, now_ms)
+        channel = self._channels.get(topic.vcid)
+        if channel is None or (keeper := channel.keepers.get(key)) is None:
+            return True
+        lease = keeper.record.saving if keeper.record else None
+        if lease is None or lease.session != report.session:
+            # The report may be older than the listing of its save.
+            listed = rules.needed(keeper.record) if keeper.record else ()
+            return report.saving_number in (0, *(snapshot.number for snapshot in listed))
+        if is_closed:
+            keeper.nodes.end_save(now_ms)
+        elif report.saving_number == lease.number:
+            keeper.nodes.renew_save(now_ms)
+        return True
+
+    async def describe(self, request: requests.DescribeReplicas) -> requests.ReplicaInfos:
+        """Describe the replicas of one channel, or a page of all. Raises: Refused, Unavailable."""
+        await self._catalog.wait_loaded()
+        if request.channel:
+            await self._catalog.find([request.channel])
+            topic, _ = self._resolve(ReplicaRef(channel=request.channel, name=""))
+            await self._channel(topic)
+            return requests.ReplicaInfos(replicas=await self._described([topic]))
+        await self._wait_for_scan()
+        known, count = {*self._channels, *self._nodes, *self._unread}, 0
+        page: list[VchannelRecord] = []
+        for topic in self._catalog.under("", request.start_after) if known else ():
+            if topic.vcid in known and topic.state is Life.ACTIVE:
+                if count >= DESCRIBED_AT_ONCE:
+                    found = await self._described(page)
+                    return requests.ReplicaInfos(replicas=found, continues_after=page[-1].name)
+                page.append(topic)
+                count += max(1, len(self._nodes.get(topic.vcid, ())))
+        return requests.ReplicaInfos(replicas=await self._described(page))
+
+    async def _wait_for_scan(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(REPORT_MS / 1000):
+                await self._scanned.wait()
+        if not self._scanned.is_set():
+            text = "the coordinator is still looking for the replicas"
+            raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=1_000))
+
+    async def _described(self, topics: Sequence[VchannelRecord]) -> list[requests.ReplicaInfo]:
+        async def subjects(topic: VchannelRecord) -> list[describing.Subject]:
+            if topic.vcid in self._unread:
+                await self._channel(topic)
+            channel = self._channels.get(topic.vcid)
+            keepers = channel.keepers if channel else {}
+            return [
+                describing.Subject(key[0], self._partitions(topic, key[1]), nodes, keepers.get(key))
+                for key, nodes in sorted(self._nodes.get(topic.vcid, {}).items())
+            ]
+
+        return await describing.describe(self._runtime, self._owners, topics, subjects)
+
+    async def _delete(self, request: requests.DeleteReplica) -> requests.ReplicaDeleted:
+        ref = request.replica
+        keeper = await self.keeper(ref)
+        if keeper is not None:
+            await keeper.refresh()
+        if keeper is None or (record := keeper.record) is None:
+            text = (
+                f"channel {ref.channel!r} has no replica {ref.name!r} with snapshots or a hold: "
+                "`woodpecker replica list` shows those that it has"
+            )
+            raise Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text))
+        if (channel := self._channels.get(keeper.partitions.vcid)) is None:
+            raise gone(ref.channel)
+        if not (request.force or record.is_deleting):
+            await self._check_unneeded(channel, keeper)
+        await keeper.delete()
+        channel.strays_ms = self._runtime.monotonic_ms() + LATE_MS
+        await keeper.release()
+        return requests.ReplicaDeleted(left=[folder for folder in record.folders if folder.store])
+
+    async def _check_unneeded(self, channel: _Channel, keeper: Keeper) -> None:
+        """Refuse to delete a replica that runs, or that has the only state of a trimmed channel."""
+        record, partition = keeper.record, keeper.partitions.partition
+        others = [
+            other
+            for other in channel.keepers.values()
+            if other is not keeper and other.partitions.partition in (WHOLE, partition)
+        ]
+        has_other = any(other.record and rules.intact(other.record) for other in others)
+        if record and record.snapshots and not has_other and await keeper.partitions.misfit(()):
+            raise _invalid(
+                f"{keeper} was not deleted, because the channel has lost its first messages and no "
+                "other replica has a snapshot of them: to lose that state, force the deletion"
+            )
+        # A new coordinator has not heard the nodes yet.
+        quiet_ms = self._heard_since_ms + REPORT_MS + TICK_MS - self._runtime.monotonic_ms()
+        if quiet_ms > 0 and self._context.epoch > 1:
+            await self._runtime.sleep_ms(quiet_ms)
+        if running := keeper.nodes.running(self._runtime.monotonic_ms()):
+            raise _invalid(
+                f"{keeper} was not deleted, because it runs on {', '.join(running[:3])}: close it "
+                f"there, wait {LEASE_MS // 1000} s if it was killed, or force the deletion"
+            )
+
+    # --- the life of a channel ---
+
+    def notice(self, vcid: int) -> None:
+        """Note that a restore may have brought a hidden log along with a channel."""
+        self._unread.add(vcid)
+        self._has_work.set()
+
+    async def drop(self, vcid: int) -> None:
+        """Delete the snapshots of a deleted channel. Raises: the errors of the store."""
+        async with self._turns.setdefault(vcid, asyncio.Lock()):
+            self._channels.pop(vcid, None)
+            self._reported -= len(self._nodes.pop(vcid, ()))
+            self._recount()
+            if (log := await self._logs.find(vcid)) is not None:
+                try:
+                    await releasing.drop(log)
+                except Postponed:
+                    self.notice(vcid)
+                    return
+            self._unread.discard(vcid)
+
+    # --- quotas ---
+
+    def _recount(self) -> None:
+        self._counted_by = None
+        self._has_work.set()
+
+    def _count(self) -> None:
+        """Tell the quotas what the snapshots take, if that or the rules have changed."""
+        access = self._context.rules()
+        if access is None or access is self._counted_by:
+            return
+        self._counted_by, sizes = access, Counter[str]()
+        for channel in self._channels.values() if access.quotas else ():
+            records = filter(None, (keeper.record for keeper in channel.keepers.values()))
+            size_bytes = sum(record.stored_bytes for record in records)
+            for names, quota in quotas_of(access, channel.topic.name):
+                sizes[names] += size_bytes if quota.bytes_kept else 0
+        uses = [QuotaUsage(names=names, kept_bytes=size) for names, size in sizes.items() if size]
+        self._quotas.report_snapshots(uses)
+
+    def _over_quota(self, channel: str) -> Refusal | None:
+        self._count()
+        problems = (
+            kept_problem(names, quota, self._quotas.kept_bytes(names), SETTLED_MS)
+            for names, quota in quotas_of(self._context.rules() or Rules(), channel)
+        )
+        return next(filter(None, problems), None)
+
+    # --- in the background ---
+
+    async def run(self) -> None:
+        """Tend the replicas until the task is cancelled."""
+        scan_ms = retry_ms = -math.inf
+        try:
+            while True:
+                began_ms = self._runtime.monotonic_ms()
+                if began_ms >= retry_ms and self._catalog.is_loaded:
+                    if began_ms >= scan_ms and await self._scan():
+                        scan_ms = began_ms + RESCAN_MS
+                    if self._unread or began_ms >= scan_ms:
+                        retry_ms = began_ms + RETRY_MS
+                    self._read_unread()
+                self._tick()
+                await self._pause(scan_ms)
+        finally:
+            await self._jobs.stop()
+
+    async def _pause(self, scan_ms: float) -> None:
+        if not (self._channels or self._nodes or self._unread) and self._scanned.is_set():
+            self._has_work.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(max(scan_ms - self._runtime.monotonic_ms(), 0) / 1000):
+                    await self._has_work.wait()
+        began_ms = self._runtime.monotonic_ms()
+        await self._runtime.sleep_ms(TICK_MS if self._catalog.is_loaded else TICK_MS / 10)
+        now_ms = self._runtime.monotonic_ms()
+        if not self._context.may_decide() or now_ms - began_ms > REPORT_MS:
+            self._heard_since_ms = now_ms
+            for known in self._nodes.values():
+                for nodes in known.values():
+                    nodes.excuse(now_ms)
+
+    async def _scan(self) -> bool:
+        """Look for hidden logs, and have every replica tended once. Return whether that worked."""
+        try:
+            vcids = await self._logs.vcids()
+        except WoodpeckerError as error:
+            _log.debug("the hidden logs cannot be listed: %s", error)
+            return False
+        self._unread.update(vcid for vcid in vcids if vcid not in self._channels)
+        self._scanned.set()
+        for channel in self._channels.values():
+            channel.strays_ms = -math.inf
+        for keeper in self._keepers():
+            keeper.release_ms = -math.inf
+        return True
+
+    def _read_unread(self) -> None:
+        if self._unread:
+            records = self._catalog.channels.values()
+            topics = {record.vcid: record for record in records if record.vcid in self._unread}
+            for vcid in sorted(self._unread):
+                self._jobs.start(f"read the replicas of {vcid}", self._read(vcid, topics.get(vcid)))
+
+    async def _read(self, vcid: int, topic: VchannelRecord | None) -> None:
+        if topic is not None:
+            if topic.state is Life.ACTIVE and (channel := await self._channel(topic)):
+                channel.strays_ms = self._runtime.monotonic_ms() + LATE_MS
+            return
+        # A restore fills a hidden log before its channel exists, so only marked records count.
+        log = await self._logs.find(vcid)
+        found = [seen.record for seen in await log.records()] if log else []
+        if found and all(record is None or record.is_deleting for record in found):
+            await self.drop(vcid)
+        else:
+            self._unread.discard(vcid)
+
+    def _keepers(self) -> Iterator[Keeper]:
+        return (one for channel in self._channels.values() for one in channel.keepers.values())
+
+    def _tick(self) -> None:
+        now_ms = self._runtime.monotonic_ms()
+        self._count()
+        self._forget(now_ms)
+        if not self._context.may_decide():
+            return
+        for keeper in self._keepers():
+            if keeper.is_due():
+                self._jobs.start(f"tend {keeper}", keeper.tend())
+        for channel in self._channels.values():
+            if channel.strays_ms <= now_ms:
+                channel.strays_ms = now_ms + LATE_MS
+                self._jobs.start(f"sweep {channel.log.name}", self._sweep_strays(channel))
+
+    async def _sweep_strays(self, channel: _Channel) -> None:
+        due_ms = channel.strays_ms
+        with suppress(Postponed):
+            await releasing.sweep_strays(channel.log)
+            if channel.strays_ms == due_ms:
+                channel.strays_ms = math.inf
+
+    def _forget(self, now_ms: float) -> None:
+        """Drop the silent nodes, and the replicas that have neither a node nor a record."""
+        for vcid, known in list(self._nodes.items()):
+            channel = self._channels.get(vcid)
+            keepers = channel.keepers if channel else {}
+            for key, nodes in list(known.items()):
+                nodes.forget_silent(now_ms)
+                if key in keepers and keepers[key].is_unused:
+                    del keepers[key]
+                if not nodes and key not in keepers:
+                    del known[key]
+                    self._reported -= 1
+            if not known:
+                del self._nodes[vcid]
+
+
+_NOT_LISTED = requests.SaveEnded(outcome=requests.LATE, problem="the replica was deleted")
+
+
+def _invalid(text: str) -> Refused:
+    return Refused(Refusal(kind=ErrorCode.INVALID, message=text))

@@ -1,0 +1,155 @@
+"""What the coordinator remembers of the nodes of one replica: their reports and their leases.
+
+None of it is stored. A new coordinator takes each lease in the record as just renewed, and learns
+from the next reports whose it is.
+
+[C1114] A lease ends if its node is silent for too long, and at the latest after ``LONGEST_MS``.
+"""
+
+from __future__ import annotations
+
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.replicas.records import ReplicaRecord, SaveLease
+from woodpecker.streaming.requests.replicas import (
+    CLOSED,
+    FAILED,
+    LEASE_MS,
+    LOAD_LEASE_MS,
+    LOADING,
+    ReplicaReport,
+)
+
+LONGEST_MS = 6 * 3_600_000
+MOST_NODES = 1_000  # of one replica; further ones work, but are not shown and get no lease
+
+
+@dataclass(slots=True)
+class Sighting:
+    """A node's last report, when that arrived, and since when its reports have been the same."""
+
+    report: ReplicaReport
+    heard_ms: float
+    moved_ms: float
+
+
+@dataclass(slots=True)
+class _Lease:
+    number: int
+    began_ms: float
+    heard_ms: float
+    lasts_ms: float = LOAD_LEASE_MS
+
+    def is_valid(self, now_ms: float) -> bool:
+        return now_ms - self.heard_ms < self.lasts_ms and now_ms - self.began_ms < LONGEST_MS
+
+
+class Nodes:
+    """The nodes by session. All times are of the coordinator's monotonic clock."""
+
+    def __init__(self) -> None:
+        self.seen: dict[str, Sighting] = {}
+        self._loads: dict[str, _Lease] = {}
+        self._inherited: dict[int, _Lease] = {}
+        self._pins: tuple[int, ...] = ()
+        self._save: _Lease | None = None
+
+    def __bool__(self) -> bool:
+        return bool(self.seen or self._loads)
+
+    def follow(self, record: ReplicaRecord | None, now_ms: float) -> None:
+        """Note the leases of a record, which another coordinator may have granted."""
+        pins, saving = (record.pinned, record.saving) if record else ((), None)
+        known = {*self._pins, *(lease.number for lease in self._loads.values())}
+        self._inherited = {
+            number: self._inherited.get(number) or _Lease(number, now_ms, now_ms)
+            for number in pins
+            if number in self._inherited or number not in known
+        }
+        self._pins = pins
+        if saving is None:
+            self._save = None
+        elif self._save is None or self._save.number != saving.number:
+            self._save = _Lease(saving.number, now_ms, now_ms, LEASE_MS)
+
+    def hear(self, report: ReplicaReport, now_ms: float) -> None:
+        """Note a report."""
+        before = self.seen.get(report.session)
+        if report.state == CLOSED:
+            self.seen.pop(report.session, None)
+        elif before is not None or len(self.seen) < MOST_NODES:
+            moved_ms = now_ms
+            if before and _progress(before.report) == _progress(report):
+                moved_ms = before.moved_ms
+            self.seen[report.session] = Sighting(report, now_ms, moved_ms)
+
+    def begin_load(self, session: str, number: int, now_ms: float) -> None:
+        """Give a session the lease on a snapshot, instead of any that it had."""
+        if session in self._loads or len(self._loads) < MOST_NODES:
+            self._loads[session] = _Lease(number, now_ms, now_ms)
+
+    def renew_load(self, report: ReplicaReport, now_ms: float) -> None:
+        """Renew a session's lease. One that an earlier coordinator has granted becomes its own."""
+        if report.session not in self._loads and report.loading_number in self._inherited:
+            self.begin_load(report.session, report.loading_number, now_ms)
+        lease = self._loads.get(report.session)
+        if lease is not None and lease.number == report.loading_number:
+            lease.heard_ms, lease.lasts_ms = now_ms, _patience_ms(report)
+
+    def end_load(self, session: str) -> None:
+        """End a session's lease, if it has one."""
+        self._loads.pop(session, None)
+
+    def load_of(self, session: str, now_ms: float) -> int | None:
+        """Return the snapshot on which a session has a valid lease."""
+        lease = self._loads.get(session)
+        return lease.number if lease and lease.is_valid(now_ms) else None
+
+    def pins(self, now_ms: float) -> set[int]:
+        """Return the snapshots that have a valid lease."""
+        leases = (*self._loads.values(), *self._inherited.values())
+        return {lease.number for lease in leases if lease.is_valid(now_ms)}
+
+    def renew_save(self, now_ms: float) -> None:
+        """Renew the lease of the running save."""
+        if self._save is not None:
+            self._save.heard_ms = now_ms
+
+    def end_save(self, now_ms: float) -> None:
+        """Let the lease of the running save expire, because its node has closed or failed."""
+        if self._save is not None:
+            self._save.began_ms = now_ms - LONGEST_MS
+
+    def has_expired(self, saving: SaveLease | None, now_ms: float) -> bool:
+        """Whether a save's lease should be removed."""
+        return saving is not None and self._save is not None and not self._save.is_valid(now_ms)
+
+    def excuse(self, now_ms: float) -> None:
+        """Renew all leases, because the coordinator could not hear the nodes."""
+        for lease in (*self._loads.values(), *self._inherited.values()):
+            lease.heard_ms = now_ms
+        self.renew_save(now_ms)
+
+    def forget_silent(self, now_ms: float) -> None:
+        """Drop the nodes that have not reported for a while."""
+        for session, seen in list(self.seen.items()):
+            if now_ms - seen.heard_ms >= _patience_ms(seen.report) + LEASE_MS:
+                del self.seen[session]
+        for session, lease in list(self._loads.items()):
+            if now_ms - lease.heard_ms >= lease.lasts_ms + LEASE_MS:
+                del self._loads[session]
+
+    def running(self, now_ms: float) -> list[str]:
+        """Return the names of the nodes that have lately reported that they work."""
+        return sorted(
+            seen.report.node
+            for seen in self.seen.values()
+            if now_ms - seen.heard_ms < LEASE_MS and seen.report.state != FAILED
+        )
+
+
+def _progress(report: ReplicaReport) -> tuple[str, str]:
+    return report.state, report.bookmark
+
+
+def _patience_ms(report: ReplicaReport) -> int:
+    return LOAD_LEASE_MS if report.state == LOADING else LEASE_MS
