@@ -231,7 +231,8 @@ class Log:
                 covers yet.
             load: Replaces your whole state with the contents of such a file. It is called at the
                 start, and again whenever the next entry has been trimmed. It must return None,
-                or the replica ends with ``InvalidRequest``.
+                or the replica ends with ``InvalidRequest``. If it raises, it is called again with
+                the next older snapshot.
             snapshot_every: Save a snapshot in the background after this many entries. By default,
                 only ``Replica.snapshot`` saves one.
             keep_snapshots: How many snapshots to keep, from 1 to 100. The log is trimmed to the

@@ -7,6 +7,7 @@ one process may serve all at one address.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from typing import Any, Generic, Protocol, TypeVar, runtime_checkable
 
@@ -17,6 +18,7 @@ from woodpecker.streaming.requests import broadcasts as broadcast_requests
 from woodpecker.streaming.requests import holds as hold_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
+from woodpecker.streaming.requests import parts as part_requests
 from woodpecker.streaming.requests import replicas as replica_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
@@ -161,6 +163,14 @@ class HandlerServer(Protocol):
         """Unary requests of the HandlerService."""
 
 
+@runtime_checkable
+class PartServer(Protocol):
+    """A ``HandlerServer`` that limits the memory of the parts of snapshots."""
+
+    def part_memory(self) -> AbstractAsyncContextManager[None]:
+        """Wait in turn for the memory of one of ``PART_REQUESTS``, and hold it during the block."""
+
+
 class ManagerServer(Protocol):
     """What a node answers to coordinators."""
 
@@ -181,6 +191,7 @@ class AssignmentServer(Protocol):
         """Unary requests of AssignmentService and BroadcastService."""
 
 
+PART_REQUESTS: Sequence[type[Request[Any]]] = (part_requests.PutPart, part_requests.GetPart)
 HANDLER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.GetReadPoint,
     requests.DescribeTransaction,
@@ -200,6 +211,7 @@ HANDLER_REQUESTS: Sequence[type[Request[Any]]] = (
     mirror_requests.AppendMirrored,
     mirror_requests.CommitMirrored,
     mirror_requests.ListCopiedGroups,
+    *PART_REQUESTS,
 )
 MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Assign,

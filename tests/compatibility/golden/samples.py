@@ -18,6 +18,7 @@ from tests.compatibility.golden import (
     journal_sample,
     mirror_samples,
     moved_group_samples,
+    part_samples,
     queue_samples,
     share_samples,
     split_samples,
@@ -785,6 +786,7 @@ JSON = [
         make=lambda: records.encode_snapshot_head(SNAPSHOT_HEAD),
         value=asdict(SNAPSHOT_HEAD),
     ),
+    *(Golden(file=file, make=make, value=value) for file, make, value in part_samples.SAMPLES),
     # These three are new in 0.5.0, and commit 46d6cb33 wrote them.
     Golden(
         file="manifest-closed.v4.json", make=lambda: records.encode_manifest(CLOSED), value=CLOSED

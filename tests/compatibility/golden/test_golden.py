@@ -24,7 +24,7 @@ from tests.compatibility.golden.samples import (
 )
 from tests.compatibility.golden.stream_samples import decode_columns
 
-from woodpecker.log.formats import endmark, records, sealed
+from woodpecker.log.formats import endmark, records, sealed, snapshot_index
 from woodpecker.log.formats.block import Block, parse_header
 from woodpecker.log.formats.records import RestoreRecord
 from woodpecker.streaming.codec import records as stream_records
@@ -71,6 +71,9 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "snapshothead.v1.json": lambda data: asdict(records.decode_snapshot_head(data)),
     "stream-replica.v1.json": decode_replica,
     "stream-replica-head.v1.json": lambda data: asdict(decode_head(data)),
+    "snapshotindex.v1.json": partial(snapshot_index.decode_index, where="golden"),
+    "snapshotroot.v1.json": partial(snapshot_index.decode_root, where="golden"),
+    "snapshotroot-inline.v1.json": partial(snapshot_index.decode_root, where="golden"),
     "proof.v1.json": records.decode_tokens,
     "stream-access-groups.v4.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-issuer-keys.v1.json": partial(stream_records.decode, type_=KeptKeys, where="golden"),

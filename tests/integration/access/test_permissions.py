@@ -41,6 +41,7 @@ from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.core.replicas.names import part_name
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import holds
@@ -51,6 +52,7 @@ from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.requests.modes import CheckMode
+from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 
 # Who succeeds. Each of these users has just the grant of that name, and None has not logged in.
@@ -311,6 +313,18 @@ async def delete_replica(service):
     return replica_requests.DeleteReplica(replica=ref, force=True)
 
 
+async def put_part(service):
+    ref = replica_requests.ReplicaRef(channel=TOPIC, name=service.fresh("r"))
+    begun = await call(service, "member", replica_requests.BeginSave(replica=ref, session="s"))
+    part = part_name(begun.number, begun.token, 0)
+    return PutPart(replica=ref, prefix=begun.folder.prefix, part=part, data=PAYLOAD)
+
+
+async def get_part(service):
+    await call(service, "member", put := await put_part(service))
+    return GetPart(replica=put.replica, prefix=put.prefix, part=put.part, length=100)
+
+
 REPLICA = {"replica": replica_requests.ReplicaRef(channel=TOPIC, name="state")}
 SAVE = {**REPLICA, "number": 9, "token": "0" * 32}
 NEW_QUEUE = {"ack_wait_ms": 1000, "max_deliveries": 0, "is_committed": True}
@@ -367,6 +381,8 @@ GRPC = {
     "ReportReplicas": (ANY_USER, fixed(replica_requests.ReportReplicas())),
     "DescribeReplicas": (READ | MANAGE, fixed(replica_requests.DescribeReplicas(channel=TOPIC))),
     "DeleteReplica": (MANAGE, unary(delete_replica)),
+    "PutPart": (MANAGE, unary(put_part)),
+    "GetPart": (READ, unary(get_part)),
     "MeasureBacklog": (NO_USER, unary(of_channel(replica_requests.MeasureBacklog))),
     "CheckBroadcast": (ANY_USER, fixed(CheckBroadcast(id=1))),
     "GetBroadcast": (WRITE, get_broadcast),

@@ -20,6 +20,7 @@ from woodpecker.streaming.core.replicas.records import (
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests import Done, Request
 from woodpecker.streaming.requests import replicas as asked
+from woodpecker.streaming.requests.parts import GetPart, PartData, PartStored, PutPart
 
 _ID, _TOKEN = "a" * 32, "b" * 32
 _REF = asked.ReplicaRef(channel="rows:1", name="search", vcid=5, is_whole=False)
@@ -92,6 +93,14 @@ SAMPLES: tuple[tuple[Request[Any], object], ...] = (
             root=b"\x00\xff",
         ),
         _ENDED,
+    ),
+    (
+        PutPart(replica=_REF, prefix="a/", part="b", left_bytes=2, whole_bytes=3, data=b"\xff"),
+        PartStored(no_room="full"),
+    ),
+    (
+        GetPart(replica=_REF, prefix="a/", part="b", start=1, length=2),
+        PartData(is_missing=True, data=b"\xff"),
     ),
     (asked.AbortSave(**_SAVE), _ENDED),
     (asked.ReportReplicas(reports=[_REPORT]), asked.ReplicasReported(lost_saves=["s"])),

@@ -20,6 +20,10 @@ Run = Callable[[Coroutine[Any, Any, Any]], Awaitable[Any]]
 """Runs a call of a log's client on the event loop that this client belongs to."""
 
 
+class NoRoom(NotWritten):
+    """A disk cannot take a snapshot. Unlike after other failed writes, trying again does not help."""
+
+
 class Need(NamedTuple):
     """What a save will store at least: from the present object on, and in all."""
 
@@ -36,8 +40,8 @@ class Place(Protocol):
     async def get(self, name: str, start: int, length: int) -> Buffer | None:
         """Return up to ``length`` bytes of an object, or None if it is missing."""
 
-    async def sizes(self) -> Mapping[str, int]:
-        """List the objects."""
+    async def sizes(self) -> Mapping[str, int] | None:
+        """List the objects, or return None if the service checks that a base has them all."""
 
     async def discard(self, names: Sequence[str]) -> None:
         """Delete the objects of a failed save, unless the service does that. Raises: nothing."""
@@ -56,7 +60,7 @@ async def check_room(env: Environment, manifest: Manifest, need: Need) -> None:
     # How much it must leave depends on its whole size.
     before = replace(disk, free_bytes=disk.free_bytes + need.whole_bytes - need.left_bytes)
     if not may_copy(before, need.whole_bytes, Copy.SNAPSHOT):
-        raise NotWritten(
+        raise NoRoom(
             f"log {manifest.name!r}: a snapshot of {need.whole_bytes:,} bytes would leave too little "
             f"room in {env.disks.name_of(url)}, so it was not saved. The earlier ones stay valid. "
             "Free space there, keep fewer snapshots, or give them a larger disk"
@@ -67,7 +71,14 @@ class LogPlace:
     """The objects of a log whose names begin with ``prefix``. Raises: NotFound: it was deleted."""
 
     def __init__(
-        self, env: Environment, log: str, log_id: str, prefix: str, run: Run = run_here
+        self,
+        env: Environment,
+        log: str,
+        log_id: str,
+        prefix: str,
+        run: Run = run_here,
+        *,
+        manifest: Manifest | None = None,
     ) -> None:
         self._env = env
         self._log = log
@@ -75,7 +86,7 @@ class LogPlace:
         self._prefix = prefix
         self._run = run
         self._objects = LogObjects(env, log, log_id)
-        self._manifest: Manifest | None = None
+        self._manifest = manifest
 
     async def put(self, name: str, data: bytes, need: Need) -> None:
         await self._run(self._put(self._prefix + name, data, need))

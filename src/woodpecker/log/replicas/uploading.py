@@ -128,7 +128,7 @@ class Upload:
         stored = StoredSnapshotReader(self._runtime, self._place, base, "an earlier snapshot")
         sizes = await self._place.sizes()
         for obj in base.objects:
-            if sizes.get(obj.name) != obj.size_bytes:
+            if sizes is not None and sizes.get(obj.name) != obj.size_bytes:
                 raise stored.damaged(f"lacks a part: object {obj.name} is missing or too short")
         index = await stored.index()
         worthy = await off_loop(partial(rules.worth_building_on, index), len(index.hashes))

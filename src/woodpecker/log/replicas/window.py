@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Self, TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.base.runtime.thread_starts import in_thread
 
@@ -31,7 +32,7 @@ async def off_loop(work: Callable[[], T], size_bytes: int | None = None) -> T:
     running = asyncio.gather(in_thread(work))
     running.add_done_callback(mark_error_seen)
     try:
-        return (await asyncio.shield(running))[0]
+        return (await share_of(running))[0]
     except asyncio.CancelledError:
         await asyncio.gather(running, return_exceptions=True)
         raise

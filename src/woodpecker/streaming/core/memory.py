@@ -62,6 +62,7 @@ class Purpose(StrEnum):
     TRANSFERS = "transfers"
     READ_AHEAD = "read_ahead"
     SESSIONS = "sessions"  # of Kafka's producers
+    SNAPSHOTS = "snapshots"  # the parts that replicas save and load
     RECENT_KEYS = "recent_keys"  # for conditional writes
 
 
@@ -77,6 +78,7 @@ SHARES = {
     Purpose.TRANSFERS: 1 / 4,
     Purpose.READ_AHEAD: 1 / 8,
     Purpose.SESSIONS: 1 / 4,
+    Purpose.SNAPSHOTS: 1 / 8,
     Purpose.RECENT_KEYS: 1 / 16,
 }
 # Without any cache, every reader would fetch the same bytes from the store.

@@ -67,7 +67,8 @@ class MemoryBudget:
         self.slow_requests = self._lines[Purpose.SLOW_REQUESTS] = Line[Reservation](slow_bytes)
         rounds_bytes = rounds_bytes or rules.part_bytes(limit_bytes, Purpose.ARCHIVING)
         self.archiving = self._lines[Purpose.ARCHIVING] = Line[Reservation](rounds_bytes)
-        self._lines[Purpose.TIDYING] = Line(rules.part_bytes(limit_bytes, Purpose.TIDYING))
+        for purpose in (Purpose.TIDYING, Purpose.SNAPSHOTS):
+            self._lines[purpose] = Line(rules.part_bytes(limit_bytes, purpose))
         # Large frames pass this line before ``requests``, so that a crowd of them leaves room there.
         self.large_frames = Line[Reservation](max(1, self.requests.limit_bytes // 2))
         self.frame_bytes = 0  # the part of ``requests`` that native frames hold

@@ -54,18 +54,22 @@ class ReadQuotas:
         rates = self._by_vcid.get(vcid)
         return self._find(rules, fold, vcid) if rates is None else rates
 
+    def by_name(self, name: str, topic: str) -> Rates:
+        """Do the same as ``of`` for a channel that any node may lead."""
+        if (rules := self._authorizer.rules) is not self._rules:
+            self._follow()
+        quotas = () if rules is None else quotas_of(rules, name, topic)
+        return tuple(
+            self._rate(names, quota.read_bytes_s) for names, quota in quotas if quota.read_bytes_s
+        )
+
     def _find(self, rules: Rules, fold: Fold, vcid: int) -> Rates:
         channel = fold.vchannels.get(vcid)
         if channel is None:
             return ()
         topic = self._topic_of(rules, vcid, channel.name)
         # Until its record is known, a name like db:1 is taken for a partition, which it usually is.
-        quotas = quotas_of(
-            rules, channel.name, possible_topic(channel.name) if topic is None else topic
-        )
-        rates = tuple(
-            self._rate(names, quota.read_bytes_s) for names, quota in quotas if quota.read_bytes_s
-        )
+        rates = self.by_name(channel.name, possible_topic(channel.name) if topic is None else topic)
         if topic is not None:
             if len(self._by_vcid) >= KNOWN_CHANNELS:
                 self._by_vcid.clear()

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from contextlib import AbstractAsyncContextManager
+from functools import cached_property, partial
 from typing import Any, TypeVar, cast
 
 from woodpecker import Client, __version__
@@ -14,6 +15,7 @@ from woodpecker.base.runtime.scheduler import Kind, Scheduler
 from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.rules.snapshot_parts import OBJECT_BYTES
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
@@ -22,7 +24,7 @@ from woodpecker.streaming.core.archive.pacing import most_uploads
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.owner import State
 from woodpecker.streaming.core.features import FIRST, LEVEL
-from woodpecker.streaming.core.memory import Purpose, part_bytes
+from woodpecker.streaming.core.memory import LARGE_COPIES, Purpose, part_bytes
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.slots import Holders
@@ -49,6 +51,7 @@ from woodpecker.streaming.node.mirror.partitions import PartitionRequests
 from woodpecker.streaming.node.new_subscriptions import NewSubscriptions
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.partition_ends import list_ends
+from woodpecker.streaming.node.parts import Parts
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
 from woodpecker.streaming.node.queues.opening import open_shared
 from woodpecker.streaming.node.queues.requests import QueueRequests
@@ -88,6 +91,7 @@ from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, Restore
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.requests.holds import CheckPositions, ListHolds, SetHold
 from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroups, PartitionRequest
+from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.requests.replicas import MeasureBacklog
 from woodpecker.streaming.requests.splits import SplitLog
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
@@ -202,6 +206,10 @@ class StreamingNode:
         self._billing = Billing(runtime, settings, self._owners, spent)
         self.checkups = self._new_checkups(links)
         self._statuses = Statuses(self._context, self._owners, self._billing, self.checkups)
+
+    @cached_property
+    def _parts(self) -> Parts:
+        return Parts(self._context)
 
     def _new_session(
         self, records: StreamRecords, runtime: Runtime, settings: StreamSettings
@@ -444,6 +452,10 @@ class StreamingNode:
         """Answer a unary request of the HandlerService."""
         return await self._answer(request)
 
+    def part_memory(self) -> AbstractAsyncContextManager[None]:
+        """See ``PartServer``."""
+        return self.memory.reserve(Purpose.SNAPSHOTS, LARGE_COPIES * OBJECT_BYTES)
+
     # --- ManagerService ---
 
     async def status(self, stream: Stream[frames.NodeStatus, frames.WatchStatus]) -> None:
@@ -484,6 +496,8 @@ class StreamingNode:
                 return self._assign(request)
             case requests.Release():
                 return self._release(request)
+            case PutPart() | GetPart():
+                return await self._parts.answer(request)
             case SplitLog():
                 return await self._split(request)
             case requests.DescribeTransaction():

@@ -53,6 +53,7 @@ from woodpecker.streaming.requests import holds as hold_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
 from woodpecker.streaming.requests import partitions as partition_requests
+from woodpecker.streaming.requests import parts as part_requests
 from woodpecker.streaming.requests import queues as queue_requests
 from woodpecker.streaming.requests import replicas as replica_requests
 from woodpecker.streaming.requests import retention as retention_requests
@@ -65,6 +66,7 @@ from woodpecker.streaming.v1 import (
     handler_pb2,
     manager_pb2,
     mirrors_pb2,
+    parts_pb2,
     queues_pb2,
     replicas_pb2,
     values_pb2,
@@ -85,6 +87,7 @@ FILES = (
     queues_pb2,
     replicas_pb2,
     mirrors_pb2,
+    parts_pb2,
 )
 ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
     "Disposition": (Disposition, None),
@@ -187,6 +190,7 @@ def _named() -> dict[str, type[Any]]:
             mode_requests,
             work_frames,
             mirror_requests,
+            part_requests,
             split_requests,
             backup_requests,
             group_requests,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any
@@ -26,7 +27,7 @@ from woodpecker.observability.refusals import Refusals
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.ports import CONNECTION, FrameMemory
+from woodpecker.streaming.ports import CONNECTION, PART_REQUESTS, FrameMemory, PartServer
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort
 from woodpecker.streaming.transport.grpc_access import (
@@ -182,6 +183,11 @@ class GrpcServer:
         caller = next((decode_caller(_text(value)) for name, value in headers if name == FOR), None)
         _IS_FORWARDED.set(is_inner or (says_inner and self._authorizer.is_open))
         PRINCIPAL.set(replace(principal, host=host, is_inner=is_inner).acting_for(caller))
+
+    def part_memory(self) -> AbstractAsyncContextManager[None]:
+        """See ``PartServer``."""
+        handler = self._services.handler
+        return handler.part_memory() if isinstance(handler, PartServer) else nullcontext()
 
     def _recheck_permissions(self) -> None:
         """Abort the streams whose credentials are no longer valid.
@@ -373,8 +379,10 @@ class _Methods(grpc.GenericRpcHandler):
         self._found: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
         for kind, stream in STREAMS.items():
             self._found[stream.path] = _stream_handler(server, kind)
-        for unary in UNARY.values():
-            self._found[unary.path] = _unary_handler(server, unary)
+        for request, unary in UNARY.items():
+            self._found[unary.path] = _unary_handler(
+                server, unary, is_part=request in PART_REQUESTS
+            )
         path = f"/{reflection.SERVICE_NAME}/ServerReflectionInfo"
         self._found[path] = _reflection_handler(server, names, path)
 
@@ -413,11 +421,24 @@ def _stream_handler(server: GrpcServer, kind: StreamKind) -> grpc.RpcMethodHandl
     return found
 
 
-def _unary_handler(server: GrpcServer, method: UnaryMethod) -> grpc.RpcMethodHandler[Any, Any]:
+def _unary_handler(
+    server: GrpcServer, method: UnaryMethod, *, is_part: bool
+) -> grpc.RpcMethodHandler[Any, Any]:
     """Return a handler that reads the request itself, because gRPC would wait for it forever."""
 
     async def behave(_: Any, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         await server.admit(context, method.path)
+        if not is_part:
+            await context.write(await answer(context))
+            return
+        # The memory covers a part from before it is read, or until the client has taken it.
+        async with server.part_memory():
+            reply = await answer(context)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(server.settings.request_ms / 1000):
+                    await context.write(reply)
+
+    async def answer(context: grpc.aio.ServicerContext[Any, Any]) -> Any:
         try:
             async with asyncio.timeout(server.settings.request_ms / 1000):
                 data = await context.read()
@@ -426,7 +447,7 @@ def _unary_handler(server: GrpcServer, method: UnaryMethod) -> grpc.RpcMethodHan
             await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, text)
         if data is grpc.aio.EOF:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "a call without a request")
-        await context.write(await server.answer(method, data, context))
+        return await server.answer(method, data, context)
 
     make: Any = grpc.stream_stream_rpc_method_handler
     found: grpc.RpcMethodHandler[Any, Any] = make(

@@ -95,7 +95,7 @@ export function MembersPage() {
             ["Requests", held("requests", "slow_requests"), "number"],
             ["Responses", held("responses", "light_responses", "large_responses"), "number"],
             ["Read-ahead", held("read_ahead"), "number"],
-            ["Background", held("archiving", "tidying", "transfers"), "number"],
+            ["Background", held("archiving", "tidying", "transfers", "snapshots"), "number"],
             ["Sessions", held("sessions"), "number"],
           ]}
         />`}

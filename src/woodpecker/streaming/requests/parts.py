@@ -1,0 +1,55 @@
+"""The requests that move the objects of snapshots. Any streaming node answers them (PartService).
+
+Both may be repeated. They are refused with LATER while a quota's rate is used up, with GONE if the
+channel was deleted, and with NOT_FOUND if the replica was.
+"""
+
+from __future__ import annotations
+
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.requests.base import Request
+from woodpecker.streaming.requests.replicas import ReplicaRef
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartStored:
+    """It is stored, unless ``no_room`` says why a disk cannot take the snapshot."""
+
+    no_room: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PutPart(Request[PartStored]):
+    """Stores an object of at most 4 MiB. It needs ``manage``. Refused: CONDITION if its save has ended.
+
+    Attributes:
+        prefix: that of the folder in ``SaveBegun``.
+        part: the object's name in that folder.
+        left_bytes, whole_bytes: what the save will store at least, from here on and in all.
+    """
+
+    replica: ReplicaRef
+    prefix: str
+    part: str
+    left_bytes: int = 0
+    whole_bytes: int = 0
+    data: bytes = b""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartData:
+    """The bytes, which are fewer at the object's end."""
+
+    is_missing: bool = False
+    data: bytes = b""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetPart(Request[PartData]):
+    """Reads at most 4 MiB of an object in the folder of a head. It needs ``read``."""
+
+    replica: ReplicaRef
+    prefix: str
+    part: str
+    start: int = 0
+    length: int = 0
