@@ -15,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from tests.processes import clean_env, running
 from tests.seeds import seeds
 from tests.unit.log.writing_kit import BucketWorld
 
@@ -428,19 +429,18 @@ async def test_another_process_holds_its_folders_until_it_is_killed(real_place, 
         "Folder(pathlib.Path(sys.argv[1])); temporary_folder().new_workspace('0' * 32); "
         "print(flush=True); input()"
     )
-    child = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", code, tmp_path / "node", stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE, env={**os.environ, "TMPDIR": str(tmp_path / "tmp")},
-    )  # fmt: skip
-    try:
-        await child.stdout.readline()
+    argv, env = (
+        [sys.executable, "-c", code, tmp_path / "node"],
+        clean_env(TMPDIR=str(tmp_path / "tmp")),
+    )
+    with running(argv, stdin=subprocess.PIPE, env=env) as child:
+        await asyncio.to_thread(child.stdout.readline)
         with pytest.raises(wp.InvalidRequest, match="in use"):
             await real_place.node(tmp_path / "node")
         await real_place.save(await real_place.node(None), linking(engine), form="files")
         assert len(list((tmp_path / "tmp").iterdir())) == 1
-    finally:
         child.kill()
-        await child.wait()
+        child.wait()
     await (await real_place.node(tmp_path / "node")).close()
     await real_place.save(await real_place.node(None), linking(engine), form="files")
     assert list((tmp_path / "tmp").iterdir()) == []

@@ -9,7 +9,7 @@ import io
 import os
 import threading
 from functools import partial
-from typing import IO, TYPE_CHECKING
+from typing import IO, Any
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.waves import in_pool
@@ -21,9 +21,6 @@ from woodpecker.log.replicas.reading import REQUESTS_AT_ONCE, StoredSnapshotRead
 from woodpecker.log.replicas.window import Window, off_loop
 from woodpecker.log.rules.snapshot_parts import Fetch, Index, PartMap, Span, fetches
 from woodpecker.log.storage.base import Buffer
-
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
 
 COPIES_AT_ONCE = 3
 
@@ -167,7 +164,7 @@ class ArrivingFile(io.RawIOBase):
         self._position = position
         return position
 
-    def readinto(self, buffer: WriteableBuffer, /) -> int:
+    def readinto(self, buffer: Any, /) -> int:  # noqa: ANN401  any writable buffer
         view = memoryview(buffer).cast("B")
         # In steps, so that a large read neither waits for all its bytes nor holds them twice.
         data = self._read(min(len(view), 1 << 20))
