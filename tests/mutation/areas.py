@@ -85,7 +85,8 @@ AREAS = {
         ),
     ),
     "replica": Area(
-        "streaming/client/replicas/*.py streaming/core/read/replica_order.py",
+        "streaming/client/replicas/*.py streaming/core/read/replica_order.py "
+        "streaming/core/replicas/*.py streaming/coordinator/replicas/*.py",
         "unit/streaming/replicas/test_*.py",
         ("stream-replicas",),
     ),

@@ -278,6 +278,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     async def work(admin: AdminClient) -> dict[str, Any]:
         from woodpecker.kafka.topics.topic_settings import caveats_of
         from woodpecker.streaming.client.policy import compaction_of
+        from woodpecker.streaming.client.replicas.descriptions import snapshot_bytes
         from woodpecker.streaming.core.channels.protection import is_protected
         from woodpecker.streaming.core.mirror.source import source_of
         from woodpecker.streaming.requests import ListCursors
@@ -303,6 +304,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
             "own_bytes": sum(point.own_bytes for point in (first, *others)),
             "stored_bytes": sum(point.stored_bytes for point in (first, *others)),
             "archived_bytes": sum(point.archived_bytes for point in (first, *others)),
+            "snapshot_bytes": (await snapshot_bytes(admin.environment, name))[info.name],
         }
 
     found = with_admin(session, work)
@@ -345,6 +347,8 @@ def _print_description(name: str, found: dict[str, Any]) -> None:
         )
     stored, archived = (bytes_text(found.pop(key)) for key in ("stored_bytes", "archived_bytes"))
     found["size"] = f"{stored}, of which {archived} in the archive"
+    if saved := found.pop("snapshot_bytes"):
+        found["size"] += f", and {bytes_text(saved)} in the snapshots of replicas"
     found["reading"] = _reading(found.pop("read_bytes"), found.pop("own_bytes"))
     if found.pop("settings_withheld"):
         found = {key: value for key, value in found.items() if key not in SETTINGS}

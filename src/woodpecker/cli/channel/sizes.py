@@ -51,8 +51,11 @@ def print_sizes(session: Session, listed: Sequence[tuple[Channel, dict[str, Any]
     """Count the messages of these channels, and print them with the facts given for each."""
 
     async def measure(admin: AdminClient) -> list[dict[str, Any] | None]:
+        from woodpecker.streaming.client.replicas.descriptions import snapshot_bytes
+
+        saved = await snapshot_bytes(admin.environment)
         return await in_waves(
-            lambda pair: _with_stored_bytes(admin, *pair),
+            lambda pair: _with_stored_bytes(admin, *pair, saved[pair[0].name]),
             listed,
             PARTITIONS_AT_ONCE,
             lambda pair: pair[0].partitions,
@@ -82,14 +85,15 @@ def _weight(facts: dict[str, Any]) -> int:
 
 
 async def _with_stored_bytes(
-    admin: AdminClient, info: Channel, facts: dict[str, Any]
+    admin: AdminClient, info: Channel, facts: dict[str, Any], snapshot_bytes: int
 ) -> dict[str, Any] | None:
     """Add the size that the channel takes in the store, or return None if it was deleted."""
     try:
         _, points = await read_points(admin, info, f"size of channel {info.name!r}")
     except NotFound:
         return None
-    return {**facts, "stored_bytes": sum(point.stored_bytes for point in points)}
+    stored_bytes = sum(point.stored_bytes for point in points)
+    return {**facts, "stored_bytes": stored_bytes, "snapshot_bytes": snapshot_bytes}
 
 
 async def _counted(
@@ -122,7 +126,8 @@ async def _counted(
 def _row(facts: dict[str, Any]) -> tuple[str, ...]:
     from woodpecker.streaming.core.channels.topic_policy import policy_of
 
-    rate, stored = f"{facts['messages_s']:.1f}", bytes_text(facts["stored_bytes"])
+    rate = f"{facts['messages_s']:.1f}"
+    stored = bytes_text(facts["stored_bytes"] + facts["snapshot_bytes"])
     if facts["offsets"] is not None:
         bound = "at most " if policy_of(tuple(facts["attributes"].items())).compact else ""
         return facts["name"], f"{bound}{facts['offsets']}", "", rate, stored

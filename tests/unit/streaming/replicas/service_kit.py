@@ -77,6 +77,10 @@ class Service:
     async def listed(self, name="state"):
         return [one.number for one in (await self.described(name)).snapshots if not one.is_retired]
 
+    def terms(self):
+        members = (side.member for side in self.cluster.town.sides.values())
+        return [member.coordinator.leadership for member in members if member.coordinator.is_leader]
+
     async def replace_coordinator(self):
         sides = self.cluster.town.sides
         for slot, machine in list(self.cluster.machines.items()):

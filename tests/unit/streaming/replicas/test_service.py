@@ -3,20 +3,31 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from dataclasses import replace
 
 import pytest
+from tests.tiers import in_ci
 from tests.unit.streaming.replicas.service_kit import TRIMS, full_name, on_cluster
 
 from woodpecker.errors import InvalidRequest, NotFound, OutOfRange, Overloaded, Unavailable
+from woodpecker.log.formats import keys
 from woodpecker.log.upkeep.holds import holding
+from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.coordinator.replicas import service as handlers
 from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLog
+from woodpecker.streaming.coordinator.replicas.keeper import Keeper
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
+from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.replicas import garbage, names, nodes
 from woodpecker.streaming.core.replicas.records import KeepPolicy, SnapshotObject
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.requests import replicas
 from woodpecker.streaming.requests.replicas import BUSY, GRANTED, LATE, LISTED, NEWER
+from woodpecker.testing.sim.objects import SimObjectStore
+from woodpecker.testing.sim.records import SimMetadata
 
 
 def backup_of(service, log=None):
@@ -460,7 +471,167 @@ async def test_a_successor_finishes_a_listing_without_the_saver(service, monkeyp
     assert (await service.stored(), await service.rounds_left()) == ([2, 3], [3])
 
 
+@pytest.mark.parametrize("is_current", [False, True])
+@on_cluster
+async def test_a_deposed_coordinator_does_not_act_on_what_it_remembers(service, is_current):
+    late, node = service.node(), service.node("b")
+    await late.save(2)
+    (term,) = service.terms()
+    keeper = await term.replicas.keeper(late.ref)
+    request = await late.upload(await late.begin())
+    # A second keeper with the same memory stands for a process that was paused.
+    paused = Keeper(keeper.log, keeper.partitions, keeper.name, nodes.Nodes(), lambda: None)
+    await paused.refresh()
+    await asyncio.sleep(35)
+    await node.save(2)
+    if is_current:
+        request = replace(request, objects=(), positions=node.positions())
+    assert (await paused.finish_save(request)).outcome == LATE
+    await paused.tend()
+    assert (await service.listed(), await service.stored()) == ([5, 4], [4, 5])
+    assert await service.rounds_left() == [4]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", in_ci([0, 1], range(12)))
+@on_cluster(members=3)
+async def test_savers_and_a_loader_go_on_while_members_are_killed(service, seed):
+    chance, stops = random.Random(seed), asyncio.Event()
+
+    async def save(node):
+        while not stops.is_set():
+            await asyncio.sleep(chance.random() * 3)
+            async with turn:
+                await service.write()
+            if (begun := await node.begin()).outcome == GRANTED:
+                request = await node.upload(begun)
+                shared = begun.base.objects[:3] if begun.base else ()
+                if chance.random() < 0.9:  # otherwise this node is killed
+                    await node.finish(replace(request, objects=(*request.objects, *shared)))
+
+    async def load(node):
+        while not stops.is_set():
+            head = (await node.load()).head
+            await asyncio.sleep(chance.random() * 10)
+            if head is not None:
+                stored = {obj.name for obj in await (await service.objects()).list()}
+                assert {full_name(head.folder, obj) for obj in head.objects} <= stored
+                # This raises OutOfRange if a trim has passed the snapshot.
+                start = Position(head.positions[1].seq, head.positions[1].index)
+                async for _ in service.rows.partition(1).consume(start, end="tail"):
+                    pass
+            await node.follow()
+
+    turn = asyncio.Lock()
+    async with asyncio.TaskGroup() as group:
+        for work in (save(service.node("a")), save(service.node("b")), load(service.node("c"))):
+            group.create_task(work)
+        for _ in range(4):
+            await asyncio.sleep(chance.random() * 15)
+            await service.replace_coordinator()
+        stops.set()
+    await service.node("c").report(state=replicas.CLOSED)
+    await asyncio.sleep(replicas.LOAD_LEASE_MS / 1000 + 5)
+    listed = await service.listed()
+    heads = [(await service.node().load(skip=[other])).head for other in listed]
+    needed = {full_name(head.folder, obj) for head in heads for obj in head.objects}
+    needed |= {names.head_name(head.replica_id, head.number, head.token) for head in heads}
+    assert len(heads) == 2
+    assert {obj.name for obj in await (await service.objects()).list()} == needed
+
+
+# --- costs ---
+
+
+@on_cluster
+async def test_small_replicas_take_few_requests_and_idle_ones_none(service, monkeypatch):
+    asked = []
+    for kind, methods in (
+        (SimMetadata, ("get", "put", "list", "remove")),
+        (SimObjectStore, ("get", "create", "list", "delete", "head")),
+    ):
+        for method in methods:
+            monkeypatch.setattr(kind, method, _noting(getattr(kind, method), asked))
+
+    def taken():
+        log_id, name = objects._log_id, names.hidden_log(service.vcid)
+        count = sum(log_id in key or name in key for key in asked)
+        asked.clear()
+        return count
+
+    async def save_tiny():
+        await service.write()
+        begun = await node.begin()
+        fields = {"number": begun.number, "token": begun.token, "positions": node.positions()}
+        await node.finish(replicas.FinishSave(replica=node.ref, size=1, root=b"x", **fields))
+
+    node = service.node()
+    await save_tiny()
+    await save_tiny()
+    objects = await service.objects()
+    taken()
+    await save_tiny()
+    assert taken() <= 12
+    await node.register()
+    assert (await node.load()).head.root == b"x"
+    await node.follow()
+    assert taken() <= 4
+    await node.keep_reporting(300)
+    assert (await service.described()).nodes[0].lag_messages == 0
+    assert taken() == 0
+
+
+def _noting(real, asked):
+    def noted(self, key, *arguments, **keywords):
+        asked.append(str(key))
+        return real(self, key, *arguments, **keywords)
+
+    return noted
+
+
 # --- operators ---
+
+
+@on_cluster
+async def test_all_channels_are_described_in_pages_despite_a_damaged_one(service, monkeypatch):
+    monkeypatch.setattr(handlers, "DESCRIBED_AT_ONCE", 1)
+    await service.node().save()
+    for name in ("a", "z"):
+        await service.client.create_channel(name)
+        ref = replicas.ReplicaRef(channel=name, name="state")
+        await service.ask(replicas.RegisterReplica(replica=ref))
+    store, log_id = service.store.environment.catalog.store, (await service.objects())._log_id
+    (record,) = await store.list(keys.cursors(log_id))
+    await store.put(record.key, record.value[:-9], expect=record.version)
+    await service.replace_coordinator()
+    found = [(one.channel, one.name, bool(one.problem)) for one in await service.client.replicas()]
+    assert found == [("a", "state", False), ("rows", "", True), ("z", "state", False)]
+    await service.client.delete_channel("rows")
+
+
+@on_cluster
+async def test_reports_beyond_the_bound_are_not_shown_but_renew_their_leases(service, monkeypatch):
+    monkeypatch.setattr(handlers, "REPORTS_BYTES", 1_500)
+    await service.write()
+    await service.node("shown").report()
+    await service.node().begin()
+    for _ in range(8):
+        await service.node().keep_reporting(5, saving_number=1)
+        await service.node("shown").report()
+    assert [node.name for node in (await service.described()).nodes] == ["node shown"]
+    assert (await service.node("b").begin()).outcome == BUSY
+
+
+@on_cluster
+async def test_snapshots_wait_for_their_feature_level(service):
+    await service.cluster.records.change(FEATURES, lambda _: Features(level=10))
+    await service.replace_coordinator()
+    with pytest.raises(InvalidRequest, match="needs feature level 11"):
+        await service.node().register()
+    await service.node().report()
+    assert len((await service.described()).nodes) == 1
+    await raise_level(service.cluster.records)
+    await service.node().save()
 
 
 @on_cluster

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter
+from contextlib import suppress
 from datetime import UTC, datetime
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -85,14 +87,14 @@ class ReplicaDescription:
 
     Attributes:
         channel: The name of the channel.
-        name: The name of the replica.
+        name: The name of the replica. It is "" if ``problem`` hides all replicas of the channel.
         partition: The one partition that it follows, or None if it follows all.
         holds_messages: Whether the channel keeps messages for it. It does once a node could save.
         keep_snapshots, keep_history_s, trim: As the node that saved last was opened with.
         stored_bytes: What its snapshots take in the service's store. Shared parts count once.
         snapshots: Its snapshots, newest first.
         nodes: Its running nodes, sorted by name.
-        problem: Why the service cannot trim for it or delete its old snapshots, or None.
+        problem: Why the service cannot read it, trim for it or delete its old snapshots, or None.
     """
 
     channel: str
@@ -166,6 +168,16 @@ async def describe_replicas(env: Environment, channel: str = "") -> list[Replica
         found += map(description_of, page.replicas)
         if not (after := page.continues_after):
             return found
+
+
+async def snapshot_bytes(env: Environment, channel: str = "") -> Counter[str]:
+    """Return what the snapshots of each channel take, as far as the service tells the caller."""
+    sizes = Counter[str]()
+    # A service of the release before refuses the request, and has no snapshots.
+    with suppress(InvalidRequest):
+        for replica in await describe_replicas(env, channel):
+            sizes[replica.channel] += replica.stored_bytes
+    return sizes
 
 
 async def replicas_in(env: Environment, layout: Layout) -> list[ReplicaDescription]:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.waves import in_pool
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.replicas.keeper import Keeper
 from woodpecker.streaming.coordinator.replicas.partitions import (
@@ -55,11 +55,19 @@ async def describe(
     topics: Sequence[VchannelRecord],
     subjects_of: Callable[[VchannelRecord], Awaitable[list[Subject]]],
 ) -> list[ReplicaInfo]:
-    """Describe the replicas of some channels. Raises: the errors of the store."""
+    """Describe the replicas of some channels.
+
+    A channel whose records cannot be read appears as a replica without a name, with that problem.
+    """
+    infos: list[ReplicaInfo] = []
 
     async def of_topic(topic: VchannelRecord) -> list[Subject]:
-        with suppress(Refused):  # it has just been deleted
+        try:
             return await subjects_of(topic)
+        except (Refused, NotFound):
+            pass  # it has just been deleted
+        except WoodpeckerError as error:
+            infos.append(ReplicaInfo(channel=topic.name, name="", problem=str(error)))
         return []
 
     subjects = [one for found in await in_pool(of_topic, topics, AT_ONCE) for one in found]
@@ -67,7 +75,6 @@ async def describe(
     seen = [[(one, _places(of, one)) for one in of.nodes.seen.values()] for of in subjects]
     places = (place for nodes in seen for _, own in nodes for place in own)
     backlogs = await _measure(owners, places)
-    infos = []
     for subject, info, nodes in zip(subjects, stored, seen, strict=True):
         found = [
             _node(runtime, subject, one, [backlogs.get((at.vcid, place)) for at, place in own])
@@ -75,7 +82,7 @@ async def describe(
         ]
         if info.is_registered or found:
             infos.append(replace(info, nodes=sorted(found, key=lambda node: node.node)))
-    return infos
+    return sorted(infos, key=lambda info: info.channel)
 
 
 async def _stored(subject: Subject) -> ReplicaInfo:
@@ -85,7 +92,11 @@ async def _stored(subject: Subject) -> ReplicaInfo:
     )
     if keeper is None or (record := keeper.record) is None or record.is_deleting:
         return info
-    heads, problems = await read_heads(keeper.log, record, rules.needed(record))
+    problem = keeper.problem
+    try:
+        heads, problems = await read_heads(keeper.log, record, rules.needed(record))
+    except WoodpeckerError as error:
+        heads, problems, problem = {}, {}, problem or f"its snapshots cannot be read: {error}"
     snapshots = [
         replace(
             _snapshot(one, heads.get(one.number), partitions.first_number),
@@ -100,7 +111,7 @@ async def _stored(subject: Subject) -> ReplicaInfo:
         keep=record.keep,
         stored_bytes=record.stored_bytes,
         snapshots=snapshots,
-        problem=keeper.problem,
+        problem=problem,
     )
 
 

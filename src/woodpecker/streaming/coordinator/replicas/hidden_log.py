@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple
 
 from woodpecker.errors import AlreadyExists, Corrupt, InvalidRequest, NotFound
@@ -25,6 +26,7 @@ from woodpecker.streaming.core.replicas.records import (
     ReplicaRecord,
     SnapshotFolder,
     SnapshotHead,
+    entry_of,
 )
 
 CLAIM = Claim(number=0, holder="")
@@ -185,7 +187,10 @@ class HiddenLog:
     async def head(
         self, replica_id: str, snapshot: ListedSnapshot, *, afresh: bool = False
     ) -> SnapshotHead:
-        """Return a snapshot's head. Raises: Corrupt: it is missing or damaged."""
+        """Return a snapshot's head. Only one that is read ``afresh`` is sure to have its root.
+
+        Raises: Corrupt: it is missing or damaged.
+        """
         name = names.head_name(replica_id, snapshot.number, snapshot.token)
         if not afresh and (known := self._heads.get(self.log_id, name)) is not None:
             return known
@@ -211,9 +216,7 @@ class HiddenLog:
         try:
             await self._objects.put(name, data)
         except AlreadyExists:
-            return await self.head(
-                head.replica_id, ListedSnapshot(number=head.number, token=head.token)
-            )
+            return await self.head(head.replica_id, entry_of(head), afresh=True)
         self._heads.put(self.log_id, name, head, len(data))
         return head
 
@@ -245,7 +248,7 @@ class HiddenLog:
 
 
 class _HeadCache:
-    """The heads that were used last, up to a total of their stored sizes."""
+    """The heads that were used last, up to a total size. Their roots would crowd out the rest."""
 
     def __init__(self) -> None:
         self._heads: OrderedDict[tuple[str, str], tuple[SnapshotHead, int]] = OrderedDict()
@@ -259,7 +262,8 @@ class _HeadCache:
 
     def put(self, log_id: str, name: str, head: SnapshotHead, size_bytes: int) -> None:
         self.drop(log_id, name)
-        self._heads[log_id, name] = head, size_bytes
+        size_bytes -= len(head.root) * 4 // 3  # it is stored in Base64
+        self._heads[log_id, name] = replace(head, root=b""), size_bytes
         self._bytes += size_bytes
         while self._bytes > CACHED_HEAD_BYTES:
             self.drop(*next(iter(self._heads)))

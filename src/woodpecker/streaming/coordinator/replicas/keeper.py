@@ -28,6 +28,7 @@ from woodpecker.streaming.core.replicas.records import (
     SaveLease,
     SnapshotFolder,
     SnapshotHead,
+    entry_of,
 )
 from woodpecker.streaming.requests import replicas as requests
 from woodpecker.streaming.requests.replicas import SaveBegun, SaveEnded, SnapshotFault
@@ -226,9 +227,13 @@ class Keeper:
                 await self._mark(record, {request.number: request.problem})
 
     async def _mark(self, record: ReplicaRecord, problems: Mapping[int, str]) -> ReplicaRecord:
-        for number, problem in problems.items():
-            _log.warning("snapshot %d of %s is damaged: %s", number, self, rules.clipped(problem))
-        return await self._change(record, partial(rules.damaged, problems=problems))
+        after = await self._change(record, partial(rules.damaged, problems=problems))
+        for snapshot in after.snapshots:
+            if snapshot.number in problems and snapshot not in record.snapshots:
+                _log.warning(
+                    "snapshot %d of %s is damaged: %s", snapshot.number, self, snapshot.problem
+                )
+        return after
 
     # --- saving ---
 
@@ -294,7 +299,9 @@ class Keeper:
         if store is not None:
             prefix = names.guest_prefix(record.id, self.partitions.vcid)
             folder = SnapshotFolder(prefix=prefix, log=request.log, store=store)
-        base = rules.base_for(found.valid, request.keep, folder)
+        if (base := rules.base_for(found.valid, request.keep, folder)) is not None:
+            heads, _ = await read_heads(self.log, record, [entry_of(base)], afresh=True)
+            base = heads.get(base.number)
         lease = SaveLease(
             number=record.next_number,
             token=self._runtime.token(),
@@ -385,6 +392,9 @@ class Keeper:
             refusal = Refusal(kind=kind, message=verdict.message, earliest=earliest)
         record, found = await self._survey(record, lists=bool(head.objects), sizes=sizes)
         if refusal or (problem := rules.obstacle(head, found.newest)):
+            # What was found means nothing if another coordinator has ended the lease before.
+            if not rules.is_saving(await self._read() or rules.deleting(record), *save):
+                return ""
             await self._give_up(record, *save)
             if refusal:
                 raise Refused(refusal)
@@ -425,7 +435,7 @@ class Keeper:
     async def _end_save(self, record: ReplicaRecord, lease: SaveLease) -> None:
         """End a lease. If a coordinator has stored its head already, list that after all."""
         entry = ListedSnapshot(number=lease.number, token=lease.token)
-        heads, _ = await read_heads(self.log, record, [entry])
+        heads, _ = await read_heads(self.log, record, [entry], afresh=True)
         if not heads:
             await self._give_up(record, lease.number, lease.token)
             return

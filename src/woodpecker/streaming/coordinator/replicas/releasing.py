@@ -34,14 +34,18 @@ class Postponed(Exception):
 
 
 async def read_heads(
-    log: HiddenLog, record: ReplicaRecord, snapshots: Sequence[ListedSnapshot]
+    log: HiddenLog,
+    record: ReplicaRecord,
+    snapshots: Sequence[ListedSnapshot],
+    *,
+    afresh: bool = False,
 ) -> tuple[dict[int, SnapshotHead], dict[int, str]]:
-    """Return the intact heads by number, and what is wrong with the others."""
+    """Return the intact heads by number, as ``HiddenLog.head`` does, and the others' problems."""
     heads, problems = dict[int, SnapshotHead](), dict[int, str]()
 
     async def read(snapshot: ListedSnapshot) -> None:
         try:
-            heads[snapshot.number] = await log.head(record.id, snapshot)
+            heads[snapshot.number] = await log.head(record.id, snapshot, afresh=afresh)
         except StaleMetadata:
             raise
         except Corrupt as error:

@@ -30,7 +30,7 @@ from woodpecker.streaming.core.features import REPLICAS, needs_level
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_number
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.replicas import limits, rules
-from woodpecker.streaming.core.replicas.nodes import Nodes
+from woodpecker.streaming.core.replicas.nodes import Nodes, size_of
 from woodpecker.streaming.core.replicas.records import WHOLE
 from woodpecker.streaming.requests import Done, Request
 from woodpecker.streaming.requests import replicas as requests
@@ -40,7 +40,7 @@ TICK_MS = 1_000
 RESCAN_MS = 24 * 3_600_000
 JOBS_AT_ONCE = 8
 MOST_REPLICAS = 20_000  # of one channel
-MOST_REPORTED = 100_000  # the replicas whose nodes are remembered
+REPORTS_BYTES = 64 << 20  # further nodes keep their leases, but are not shown
 DESCRIBED_AT_ONCE = 200  # replicas in one reply, unless one channel has more
 
 Key = tuple[str, int]
@@ -88,7 +88,7 @@ class Replicas:
         self._quotas = quotas
         self._channels: dict[int, _Channel] = {}
         self._nodes: dict[int, dict[Key, Nodes]] = {}  # by vcid
-        self._reported = 0  # the number of those ``Nodes``
+        self._reports_bytes = 0  # counted again at each tick
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._unread: set[int] = set()  # the vcids of hidden logs that are yet to be read
         self._jobs = Jobs(context.runtime, at_once=JOBS_AT_ONCE)
@@ -158,7 +158,6 @@ class Replicas:
         known = self._nodes.setdefault(vcid, {})
         if key not in known:
             known[key] = Nodes()
-            self._reported += 1
             self._has_work.set()
         return known[key]
 
@@ -243,7 +242,12 @@ class Replicas:
         topic, key = self._resolve(report.replica)
         known, now_ms = self._nodes.get(topic.vcid, {}), self._runtime.monotonic_ms()
         is_closed = report.state == requests.CLOSED
-        if key in known or (self._reported < MOST_REPORTED and not is_closed):
+        before = known[key].seen.get(report.session) if key in known else None
+        added_bytes = size_of(report) - (size_of(before.report) if before else 0)
+        if before and is_closed:
+            known[key].hear(report, now_ms)
+        elif not is_closed and self._reports_bytes + added_bytes <= REPORTS_BYTES:
+            self._reports_bytes += added_bytes
             self._nodes_of(topic.vcid, key).hear(report, now_ms)
         # A node that is being seeded has its lease under another name.
         loaded = known.get((report.loading or key[0], key[1]))
@@ -361,7 +365,7 @@ class Replicas:
         """Delete the snapshots of a deleted channel. Raises: the errors of the store."""
         async with self._turns.setdefault(vcid, asyncio.Lock()):
             self._channels.pop(vcid, None)
-            self._reported -= len(self._nodes.pop(vcid, ()))
+            self._nodes.pop(vcid, None)
             self._recount()
             if (log := await self._logs.find(vcid)) is not None:
                 try:
@@ -494,16 +498,17 @@ class Replicas:
 
     def _forget(self, now_ms: float) -> None:
         """Drop the silent nodes, and the replicas that have neither a node nor a record."""
+        self._reports_bytes = 0
         for vcid, known in list(self._nodes.items()):
             channel = self._channels.get(vcid)
             keepers = channel.keepers if channel else {}
             for key, nodes in list(known.items()):
                 nodes.forget_silent(now_ms)
+                self._reports_bytes += nodes.size_bytes
                 if key in keepers and keepers[key].is_unused:
                     del keepers[key]
                 if not nodes and key not in keepers:
                     del known[key]
-                    self._reported -= 1
             if not known:
                 del self._nodes[vcid]
 

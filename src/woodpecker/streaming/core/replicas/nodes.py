@@ -20,6 +20,7 @@ from woodpecker.streaming.requests.replicas import (
 )
 
 LONGEST_MS = 6 * 3_600_000
+REPORT_BYTES = 1_000
 MOST_NODES = 1_000  # of one replica; further ones work, but are not shown and get no lease
 
 
@@ -138,6 +139,11 @@ class Nodes:
             if now_ms - lease.heard_ms >= lease.lasts_ms + LEASE_MS:
                 del self._loads[session]
 
+    @property
+    def size_bytes(self) -> int:
+        """Roughly the memory that the reports take."""
+        return sum(size_of(seen.report) for seen in self.seen.values())
+
     def running(self, now_ms: float) -> list[str]:
         """Return the names of the nodes that have lately reported that they work."""
         return sorted(
@@ -145,6 +151,11 @@ class Nodes:
             for seen in self.seen.values()
             if now_ms - seen.heard_ms < LEASE_MS and seen.report.state != FAILED
         )
+
+
+def size_of(report: ReplicaReport) -> int:
+    """Return roughly the memory that a report takes."""
+    return REPORT_BYTES + len(report.bookmark) + len(report.error)
 
 
 def _progress(report: ReplicaReport) -> tuple[str, str]:

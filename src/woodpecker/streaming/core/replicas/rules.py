@@ -23,6 +23,7 @@ from woodpecker.log.rules.channel_snapshots import SnapshotPosition, covers
 from woodpecker.streaming.core.replicas.garbage import FolderSweep
 from woodpecker.streaming.core.replicas.names import HEAD, number_of, save_prefix
 from woodpecker.streaming.core.replicas.records import (
+    MOST_ROOT_BYTES,
     MOST_SNAPSHOTS,
     MOST_TEXT_CHARS,
     KeepPolicy,
@@ -67,7 +68,7 @@ def base_for(
     """Return the snapshot whose objects a save may reuse, given the valid ones, newest first."""
     for head in valid:
         is_apart = head is not valid[0] and not shares_object(head, valid[0])
-        if head.folder == folder and (keep.snapshots == 1 or is_apart):
+        if head.objects and head.folder == folder and (keep.snapshots == 1 or is_apart):
             return head
     return None
 
@@ -252,4 +253,6 @@ def stored_bytes(record: ReplicaRecord, heads: Heads) -> int:
     """Return the size of what the listed snapshots take in the service's own store."""
     own = [heads[snapshot.number] for snapshot in record.snapshots if snapshot.number in heads]
     objects = {(head.folder, obj) for head in own if not head.folder.store for obj in head.objects}
-    return sum(obj.size for _, obj in objects) + sum(len(head.root) for head in own)
+    # A state without objects is in its head.
+    in_heads = sum(min(head.size, MOST_ROOT_BYTES) for head in own if not head.objects)
+    return in_heads + sum(obj.size for _, obj in objects)
