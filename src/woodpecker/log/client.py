@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from typing import Self
 
@@ -19,6 +20,8 @@ from woodpecker.log.upkeep import deletion
 from woodpecker.log.upkeep.background import BackgroundWorker, WorkReport
 
 Opener = Callable[[], Awaitable[Environment]]
+
+_log = logging.getLogger("woodpecker")
 
 
 class Client:
@@ -134,7 +137,7 @@ class Client:
 
     async def list_logs(self, prefix: str = "") -> list[str]:
         """Return the sorted names of the logs that start with ``prefix``."""
-        return await self._env.catalog.names(prefix)
+        return await self._env.catalog.names(prefix, hidden=False)
 
     async def delete_log(self, name: str, *, force: bool = False) -> None:
         """Fence a log's writer and delete the log with its data.
@@ -154,7 +157,14 @@ class Client:
             Unavailable: The store is unreachable.
         """
         check_name(name)
+        lost = await deletion.snapshots_lost_with(self._env, name) if force else ""
         await deletion.delete_log(self._env, name, force=force)
+        if lost:
+            _log.warning(
+                "the snapshots of %s are lost with log %r. If their channel was trimmed, save a "
+                "snapshot from a replica that is still running, or restore the channel",
+                lost, name,
+            )  # fmt: skip
 
     async def run_background(self, name: str | None = None) -> WorkReport:
         """Do the background work that is due, and return when it is finished.

@@ -24,9 +24,12 @@ from woodpecker.log.environment import Environment
 from woodpecker.log.formats import records
 from woodpecker.log.formats.holds import holders_of
 from woodpecker.log.metadata.cursors import Cursors, StoredCursor
+from woodpecker.log.objects import LogObjects
 from woodpecker.log.read.reader_start import tail
+from woodpecker.log.replicas.guests import owner_of
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.manifest import Manifest
+from woodpecker.log.rules.service_logs import check_free, may_be_hidden
 
 CREATE_TRIES = 8
 
@@ -92,6 +95,7 @@ class Cursor:
             OutOfRange: The position was trimmed or is about to be. The cursor is unchanged.
             OutcomeUnknown, Unavailable: The store did not answer. It is safe to repeat the call.
         """
+        await _check_not_hidden(self._env, self._log, self._log_id)
         await self._check_position(position)
         before, may_go_back = self._cursor, False
 
@@ -131,6 +135,7 @@ class Cursor:
         Args:
             data: Bytes to store in the same step. None keeps the stored data.
         """
+        await _check_not_hidden(self._env, self._log, self._log_id)
 
         def decide(found: records.Cursor | None) -> records.Cursor:
             if found is None:
@@ -153,9 +158,27 @@ class Cursor:
         stored = await self._cursors.load(self._log_id, self.name)
         self._cursor = self._mine(stored.cursor)
 
-    async def delete(self) -> None:
-        """Delete the cursor if it exists, so that it stops holding back retention."""
+    async def delete(self, *, force: bool = False) -> None:
+        """Delete the cursor if it exists, so that it stops holding back retention.
+
+        Args:
+            force: Delete the cursor of a replica, together with its snapshots in this log. They may
+                be the only copy of the state that trimmed entries or messages have built.
+        Raises:
+            InvalidRequest: It is a replica's cursor, or belongs to the streaming service.
+        """
+        await _check_not_hidden(self._env, self._log, self._log_id)
+        owner = await owner_of(self._env, self._log, self.name, self.data)
+        if owner is not None and owner.removal and not force:
+            raise InvalidRequest(
+                f"cursor {self.name} stands for the snapshots of {owner.name}, which may be the only "
+                f"copy of what was trimmed. If the replica is no longer used, {owner.removal}. To "
+                "delete them all the same, add --force (force=True)"
+            )
         await self._cursors.delete(self._log_id, self.name)
+        if owner is not None:
+            objects = LogObjects(self._env, self._log, self._log_id)
+            await objects.delete(*(part.name for part in await objects.list(owner.prefix)))
 
     def _mine(self, found: records.Cursor | None) -> records.Cursor:
         if found is None:
@@ -222,6 +245,7 @@ async def open_cursor(
     stored = await cursors.load(log_id, name)
     if stored.cursor is not None:
         return Cursor(env, log, log_id, stored)
+    await _check_not_hidden(env, log, log_id)
     position = await _start_position(env, log, log_id, start)
     for attempt in range(1, CREATE_TRIES + 1):
         stored = await cursors.change(log_id, name, partial(_created, position, stored.cursor))
@@ -261,6 +285,12 @@ async def ordinary_cursors(env: Environment, log_id: str) -> list[StoredCursor]:
     """The records of all cursors except the one that carries holds. Raises: Unavailable."""
     found = cursors_of(env).all(log_id)
     return [stored async for stored in found if holders_of(stored.name, stored.cursor) is None]
+
+
+async def _check_not_hidden(env: Environment, log: str, log_id: str) -> None:
+    """Raise InvalidRequest if the cursors are the records of a channel's replicas [C1200]."""
+    if may_be_hidden(log):
+        check_free(await env.catalog.read(log, log_id=log_id))
 
 
 def _created(

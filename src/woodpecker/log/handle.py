@@ -13,7 +13,7 @@ from woodpecker.log.describe import Description, describe
 from woodpecker.log.environment import Environment
 from woodpecker.log.export import export as export_module
 from woodpecker.log.integrity import salvage, verify
-from woodpecker.log.objects import LogObjects
+from woodpecker.log.objects import HiddenObjects, LogObjects
 from woodpecker.log.read import reader
 from woodpecker.log.replicas.channel_snapshots import SnapshotLog
 from woodpecker.log.replicas.replica import Apply, Replica, ReplicaOptions
@@ -21,7 +21,7 @@ from woodpecker.log.replicas.replica_base import StateFunctions, UseFile
 from woodpecker.log.rules.commands import AlterLog, Command
 from woodpecker.log.rules.manifest import Claim, Manifest
 from woodpecker.log.rules.options import make_options
-from woodpecker.log.rules.service_logs import check_free
+from woodpecker.log.rules.service_logs import check_free, may_be_hidden
 from woodpecker.log.upkeep import holds, retention
 from woodpecker.log.write import takeover
 from woodpecker.log.write.heartbeats import HeartbeatSender
@@ -59,7 +59,7 @@ class Log:
         self.name = name
         self.log_id = log_id
         self._env = env
-        self._objects = LogObjects(env, name, log_id)
+        self._objects = (HiddenObjects if may_be_hidden(name) else LogObjects)(env, name, log_id)
         self._claim: Claim | None = None  # of the writer that was opened by this handle
 
     def __repr__(self) -> str:

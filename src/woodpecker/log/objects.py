@@ -28,6 +28,7 @@ from woodpecker.log.environment import Environment
 from woodpecker.log.formats import keys
 from woodpecker.log.rules.disk_space import Copy, may_copy
 from woodpecker.log.rules.manifest import Manifest
+from woodpecker.log.rules.service_logs import check_free
 from woodpecker.log.storage import creating
 from woodpecker.log.storage.base import Buffer, ObjectStore, WideStream
 from woodpecker.log.storage.names import BulkLength
@@ -243,6 +244,20 @@ class LogObjects:
     def _check_writable(self) -> None:
         if self._env.read_only:
             raise InvalidRequest("this client was opened read_only=True: nothing can be changed")
+
+
+class HiddenObjects(LogObjects):
+    """Lets users read the objects of a channel's hidden log, but not change them [C1200]."""
+
+    async def put(
+        self, name: str, data: Buffer, *, storage: int = 0, long_lived: bool = False
+    ) -> None:
+        check_free(await self._manifest())
+        await super().put(name, data, storage=storage, long_lived=long_lived)
+
+    async def delete(self, *names: str) -> None:
+        check_free(await self._manifest())
+        await super().delete(*names)
 
 
 def in_bulk(length: int) -> int:

@@ -51,6 +51,7 @@ from woodpecker.log.formats.block import PackedBlock, pack
 from woodpecker.log.formats.sealed import IndexBuilder, encode_tail
 from woodpecker.log.rules.batcher import BatchMark, Draft
 from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, SnapshotPosition
+from woodpecker.log.rules.guests import Guest, GuestSnapshot
 from woodpecker.log.rules.ids import ZERO_DIGEST, Kind, State
 from woodpecker.log.rules.manifest import (
     Anchor,
@@ -587,6 +588,14 @@ SNAPSHOT_HEAD = Head(
     messages=61,
 )
 LISTING = Listing(owner=OWNER, kept=(SNAPSHOT_HEAD.snapshot,))
+GUEST = Guest(
+    replica="search",
+    channel="rows:2",
+    log="saved",
+    prefix=f"woodpecker.replicas/{TOKEN}.7/",
+    hidden_log="stream.s7",
+    snapshots=(GuestSnapshot(number=3, size_bytes=20_000_000, saved_ms=1_790_000_000_000),),
+)
 SNAPSHOTS = (
     StoredSnapshot(seq=200, token=TOKEN, parts=9, digest=DIGEST),
     StoredSnapshot(seq=100, token=DIGEST, parts=1, digest=TOKEN),
@@ -777,6 +786,7 @@ JSON = [
     Golden(
         file="snapshots.v1.json", make=lambda: records.encode_snapshots(SNAPSHOTS), value=SNAPSHOTS
     ),
+    Golden(file="guest.v1.json", make=lambda: records.encode_guest(GUEST), value=GUEST),
     # These two are new in 0.6.0, and commit 8e9ce4ba wrote them.
     Golden(
         file="channelsnapshots.v1.json", make=lambda: records.encode_listing(LISTING), value=LISTING

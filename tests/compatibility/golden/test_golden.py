@@ -66,6 +66,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "disk.v1.json": records.decode_disk,
     "heartbeats.v1.json": records.decode_heartbeats,
     "snapshots.v1.json": records.decode_snapshots,
+    "guest.v1.json": records.decode_guest,
     "channelsnapshots.v1.json": records.decode_listing,
     # Places are equal if their seqs and indexes are, but every field counts here.
     "snapshothead.v1.json": lambda data: asdict(records.decode_snapshot_head(data)),

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from woodpecker.cli.channel.channels import ChannelName
-from woodpecker.cli.common.output import bytes_text, counted
+from woodpecker.cli.common.output import bytes_text, counted, warn
 from woodpecker.cli.common.session import Session, needing_the_store
 from woodpecker.errors import Corrupt, NotFound
 
@@ -26,23 +26,31 @@ def add_to(group: typer.Typer) -> None:
 
 
 def verify(ctx: typer.Context, name: ChannelName) -> None:
-    """Read the archive of a channel from the store and verify its checksums.
+    """Read the archive and the snapshots of a channel from the store and verify their checksums.
 
     The newest messages are not archived yet. Use `woodpecker log verify` on the channel's log for
-    those.
+    those. The command also fails if a replica of the channel could not start.
     """
     session: Session = ctx.obj
     with needing_the_store("`channel verify` reads the store itself, not the service"):
         found = session.with_client(lambda client: _verify(client, name), reads=True)
+    for snapshot in found["damaged_snapshots"]:
+        warn(
+            f"{snapshot} is damaged; the replica can start without it, so save a new snapshot soon"
+        )
+    for snapshot in found.pop("elsewhere"):
+        warn(f"{snapshot} was not read, because its parts are in another store")
+    snapshots = "".join(f"\nverified {snapshot}" for snapshot in found["snapshots"])
     session.report(
         found,
         f"the archive of channel {name} is intact: "
         f"{counted(found['messages'], 'message')} in "
-        f"{counted(found['slices'], 'slice')}, {bytes_text(found['bytes'])}",
+        f"{counted(found['slices'], 'slice')}, {bytes_text(found['bytes'])}{snapshots}",
     )
 
 
 async def _verify(client: Client, name: str) -> dict[str, Any]:
+    from woodpecker.app.replica_checks import verify_replicas
     from woodpecker.streaming.core.splits.layout import holders_of
     from woodpecker.streaming.metadata.layout import load_layout
     from woodpecker.streaming.metadata.store import StreamRecords
@@ -55,7 +63,17 @@ async def _verify(client: Client, name: str) -> dict[str, Any]:
         before, layout = holders_of(layout), await load_layout(records)
         after = holders_of(layout)
         if all(before.of(p.pchannel, p.vcid) == after.of(p.pchannel, p.vcid) for p in parts):
-            return {"name": name, **asdict(total)}
+            break
+    # Snapshots belong to the whole channel, also if the name is that of a partition.
+    whole = await _partitions(records, parts[0].topic or parts[0].name)
+    checked = await verify_replicas(client.environment, whole)
+    return {
+        "name": name,
+        **asdict(total),
+        "snapshots": checked.intact,
+        "damaged_snapshots": checked.damaged,
+        "elsewhere": checked.elsewhere,
+    }
 
 
 async def _verify_parts(

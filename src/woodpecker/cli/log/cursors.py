@@ -118,20 +118,8 @@ def delete(
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
-        from woodpecker.log.rules import snapshots
-
         await _check_free(client, name)
-        log, replica = await open_log(client, name), cursor.removeprefix(snapshots.CURSOR_PREFIX)
-        found = await _find(client, log, cursor)
-        if replica != cursor and not force:
-            raise InvalidRequest(
-                f"cursor {cursor} lists the snapshots of replica {replica!r}, which may be the only "
-                "copy of the trimmed entries' state: add --force to delete them too"
-            )
-        await found.delete()
-        if replica != cursor:
-            parts = await log.objects.list(snapshots.prefix_of(replica))
-            await log.objects.delete(*(part.name for part in parts))
+        await (await _find(client, await open_log(client, name), cursor)).delete(force=force)
         session.report(
             {"cursor": cursor, "deleted": True}, f"deleted cursor {cursor} of log {name}"
         )

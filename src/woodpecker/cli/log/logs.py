@@ -255,8 +255,8 @@ def _print_description(found: Description) -> None:
         print_table(
             ("snapshot of", "seq", "state", "size", "stored"),
             [
-                (s.replica, s.seq, s.state, s.bytes and bytes_text(s.bytes),
-                 s.stored_at_ms and time_text(s.stored_at_ms))
+                (s.replica + (f" (channel {s.channel})" if s.channel else ""), s.seq, s.state,
+                 s.bytes and bytes_text(s.bytes), s.stored_at_ms and time_text(s.stored_at_ms))
                 for s in found.snapshots
             ],
         )  # fmt: skip

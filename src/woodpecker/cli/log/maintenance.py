@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -166,13 +167,9 @@ def verify(
     session: Session = ctx.obj
 
     async def work(log: Log) -> None:
-        from woodpecker.log.handle import snapshot_log_of
-
         report = await log.verify(start, end, repair=repair)
-        if not start and end is None and await snapshot_log_of(log).listings():
-            from woodpecker.app.replica_checks import verify_replicas
-
-            await verify_replicas(log)
+        if not start and end is None:
+            report = await _with_channel_snapshots(log, report)
         tail = await log.tail() if start or end else 0
         for flag, seq in (("--from", start), ("--to", end)):
             if seq is not None and seq > tail:
@@ -193,6 +190,31 @@ def verify(
             print(f"repaired {key}")
 
     session.with_log(name, work, reads=not repair)
+
+
+async def _with_channel_snapshots(log: Log, report: VerifyReport) -> VerifyReport:
+    """Verify the snapshots of channels, of which the log's own code knows too little."""
+    from woodpecker.log.handle import snapshot_log_of
+    from woodpecker.log.replicas.guests import guest_in
+    from woodpecker.log.rules.service_logs import may_be_hidden
+
+    saved = snapshot_log_of(log)
+    if await saved.listings():
+        from woodpecker.app.unadopted_replicas import verify_listings
+
+        await verify_listings(log)
+    if not (may_be_hidden(log.name) or any(guest_in(x.name, x.data) for x in await log.cursors())):
+        return report
+    from woodpecker.app.replica_checks import verify_log_replicas
+
+    checked = await verify_log_replicas(saved.env, log)
+    for snapshot in checked.elsewhere:
+        warn(f"{snapshot} was not read, because its channel and its parts are in different stores")
+    return replace(
+        report,
+        snapshots=(*report.snapshots, *checked.intact),
+        damaged_snapshots=(*report.damaged_snapshots, *checked.damaged),
+    )
 
 
 def _verdict_text(report: VerifyReport) -> str:

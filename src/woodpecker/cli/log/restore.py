@@ -63,8 +63,8 @@ def restore(
 ) -> None:
     """Restore a whole backup into a new store, or some of its logs and channels into one in use.
 
-    A channel comes back with its offsets, settings, groups, subscriptions and queues. It appears
-    whole or not at all, and you can repeat the command.
+    A channel comes back with its offsets, settings, groups, subscriptions, queues and snapshots. It
+    appears whole or not at all, and you can repeat the command.
     """
     from woodpecker.tools.backup.parts import Parts
     from woodpecker.tools.backup.restoring import Choices
@@ -191,5 +191,6 @@ def _text_of(restored: Restored) -> str:
         bytes_text(restored.bytes),
         counted(len(restored.groups), "group"),
         counted(len(restored.subscriptions), "subscription"),
+        *([counted(len(restored.replicas), "replica")] if restored.replicas else []),
     )
     return ", ".join(sizes)

@@ -403,7 +403,8 @@ class _Export:
     async def _write_objects_of(self, output: Output, objects: ObjectStore) -> int:
         prefix = keys.objects_prefix(self._log_id)
         count = 0
-        async for page in objects.list(prefix):
+        async for found in objects.list(prefix):
+            page = [listed for listed in found if output.wants(listed.key[len(prefix) :])]
             new = [
                 listed
                 for listed in page

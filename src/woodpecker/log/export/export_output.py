@@ -63,6 +63,7 @@ class Output(ABC):
         digests: by name, the digest of each object so far.
         earlier: an export whose blocks this output may be able to reuse.
         has_diverged: whether the log has turned out not to continue ``earlier``.
+        wants: returns whether the object with a name belongs in the export.
         checks_of: returns the checks for the object with a name.
         checked: by the name of an object, the positions of the parts that have passed them.
         damage: what is wrong with objects that were copied all the same, or are missing.
@@ -75,6 +76,7 @@ class Output(ABC):
         self.digests: dict[str, str] = {}
         self.earlier: Earlier | None = None
         self.has_diverged = False
+        self.wants: Callable[[str], bool] = lambda _: True
         self.checks_of: Callable[[str], Checks] = lambda _: {}
         self.checked: dict[str, tuple[int, ...]] = {}
         self.damage: list[Corrupt] = []

@@ -48,7 +48,7 @@ from woodpecker.log.metadata.serials import raise_serial
 from woodpecker.log.rules import recovery_holds
 from woodpecker.log.rules.commands import ImportLog, SpillPage
 from woodpecker.log.rules.ids import Kind, State, check_name
-from woodpecker.log.rules.manifest import Anchor, End, Manifest, Options, Segment
+from woodpecker.log.rules.manifest import Anchor, Claim, End, Manifest, Options, Segment
 from woodpecker.log.rules.register import EMPTY_REGISTER, Register
 from woodpecker.log.rules.retention import fold_due, spill_due
 from woodpecker.log.rules.service_logs import may_be_used
@@ -93,8 +93,12 @@ async def import_frames(
     *,
     progress: ExportCallback | None = None,
     adjust: Callable[[Options, Sequence[Segment]], Options] = lambda options, _: options,
+    claim: Claim | None = None,
 ) -> ExportReport:
-    """Like ``import_log``, but from any source of frames. ``adjust`` may change the log's options."""
+    """Like ``import_log``, but from any source of frames.
+
+    ``adjust`` may change the log's options, and ``claim`` is that of the service which gets it.
+    """
     check_name(name)
     log_id = env.runtime.token()
     plan = await _Plan(frames, log_id, progress).make()
@@ -103,7 +107,7 @@ async def import_frames(
     reserved = replace(new, deleting=True, epoch=0, next_seq=0, trim_point=0, anchor=Anchor())
     await env.catalog.change(name, ImportLog(log_id=log_id, manifest=reserved))
     try:
-        full = await _Writing(env, new, plan, frames).run()
+        full = replace(await _Writing(env, new, plan, frames).run(), claim=claim)
         await env.catalog.change(name, ImportLog(log_id=log_id, manifest=full))
     except BaseException:
         with contextlib.suppress(WoodpeckerError):

@@ -23,6 +23,7 @@ from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.formats.envelope import convert, decode, encode, invalid_contents
 from woodpecker.log.rules import manifest
 from woodpecker.log.rules.channel_snapshots import Head, Listing
+from woodpecker.log.rules.guests import Guest
 from woodpecker.log.rules.manifest import Manifest, PageRef, Segment
 from woodpecker.log.rules.membership import NodeRecord
 from woodpecker.log.rules.node_disk import DiskState
@@ -40,7 +41,7 @@ MAX_CURSOR_DATA_BYTES = 64 << 10
 _FORMATS = {  # the newest that this version reads
     "manifest": 4, "page": 1, "register": 1, "cursor": 1, "node": 1, "store": 1,
     "disk": 1, "proof": 1, "lastbackup": 1, "heartbeats": 1, "snapshots": 1, "serial": 1,
-    "pairing": 1, "channelsnapshots": 1, "snapshothead": 1,
+    "pairing": 1, "channelsnapshots": 1, "snapshothead": 1, "guest": 1,
 }  # fmt: skip
 
 T = TypeVar("T")
@@ -158,6 +159,7 @@ class _Snapshots(msgspec.Struct):
 _SNAPSHOTS = Decoder(_Snapshots)
 _LISTING = Decoder(Listing)
 _HEAD = Decoder(Head)
+_GUEST = Decoder(Guest)
 
 
 def digest_of(data: Buffer) -> str:
@@ -382,6 +384,16 @@ def encode_snapshot_head(value: Head) -> bytes:
 def decode_snapshot_head(data: Buffer, *, where: str = "snapshot") -> Head:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
     return _decode("snapshothead", data, _HEAD, MAX_PAGE_BYTES, where)
+
+
+def encode_guest(value: Guest) -> bytes:
+    """Encode what a log knows of a channel's replica, as the data of a cursor."""
+    return encode("guest", msgspec.to_builtins(value), MAX_CURSOR_DATA_BYTES)
+
+
+def decode_guest(data: Buffer, *, where: str = "guest") -> Guest:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return _decode("guest", data, _GUEST, MAX_CURSOR_DATA_BYTES, where)
 
 
 def _decode(kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str) -> T:

@@ -30,6 +30,7 @@ from woodpecker.log.metadata.base import MetadataStore
 from woodpecker.log.metadata.cas import CHANGE_TIMEOUT_MS, Swap, Write
 from woodpecker.log.rules.commands import Command, Refusal, RefusalReason
 from woodpecker.log.rules.manifest import Manifest
+from woodpecker.log.rules.service_logs import is_hidden
 from woodpecker.log.rules.staleness import ManifestCounters
 from woodpecker.log.rules.transitions import apply, took_effect
 
@@ -110,11 +111,12 @@ class Catalog:
         return manifest, seen.version
 
     async def names(
-        self, prefix: str = "", *, dead: bool = False, damaged: bool = False
+        self, prefix: str = "", *, dead: bool = False, damaged: bool = False, hidden: bool = True
     ) -> list[str]:
         """Names of living logs beginning with ``prefix``, sorted; with ``dead`` tombstones instead.
 
         With ``damaged``, a log whose manifest is damaged is listed instead of raising Corrupt.
+        Without ``hidden``, the logs with channels' snapshots are left out.
         """
         found: list[str] = []
         start_after = ""
@@ -128,7 +130,9 @@ class Catalog:
                         raise
                     found.append(record.key.removeprefix(keys.LOGS))
                     continue
-                if (manifest.is_tombstone or manifest.deleting) is dead:
+                if (manifest.is_tombstone or manifest.deleting) is dead and (
+                    hidden or not is_hidden(manifest)
+                ):
                     found.append(manifest.name)
             if not page:
                 return found

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import replace
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -15,7 +15,7 @@ from woodpecker.log.metadata.cursors import StoredCursor
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.replicas import snapshot_leftovers
 from woodpecker.log.replicas.local_files import SnapshotFile
-from woodpecker.log.replicas.snapshot_checks import ADVICE, SnapshotId, read_parts
+from woodpecker.log.replicas.snapshot_checks import ADVICE, SnapshotId, older_listings, read_parts
 from woodpecker.log.replicas.snapshots import upload
 from woodpecker.log.rules import channel_snapshots, snapshots
 from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, SnapshotPosition
@@ -41,13 +41,7 @@ def _id_of(owner: Owner, snapshot: StoredSnapshot) -> ChannelSnapshotId:
 
 def listings_in(cursors: Iterable[StoredCursor]) -> list[Listing]:
     """Return the lists that some of a log's cursors hold."""
-    found = []
-    for cursor in cursors:
-        if cursor.cursor is not None and cursor.name.startswith(snapshots.CURSOR_PREFIX):
-            # Other data belongs to the log's own replicas, or to a newer version.
-            with suppress(Corrupt, InvalidRequest):
-                found.append(records.decode_listing(cursor.cursor.data))
-    return found
+    return older_listings((x.name, x.cursor.data) for x in cursors if x.cursor is not None)
 
 
 class SnapshotLog:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from itertools import cycle
 
@@ -17,9 +18,11 @@ from woodpecker.log.cursor import Cursor, list_cursors
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats import keys, records
 from woodpecker.log.objects import LogObjects
+from woodpecker.log.replicas.guests import guest_in
 from woodpecker.log.replicas.reading import read_in_order
 from woodpecker.log.replicas.window import WINDOW_BYTES
 from woodpecker.log.rules import snapshots
+from woodpecker.log.rules.channel_snapshots import Listing
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.staleness import StaleMetadata
@@ -60,6 +63,8 @@ class SnapshotInfo:
             checks its contents.
         bytes: Its size, or None if none of it was found.
         stored_at_ms: When it was saved, restored or copied here, in milliseconds since 1970.
+        channel: The channel that the replica follows, or None if it follows this log. For a channel,
+            ``seq`` is the snapshot's number, and ``state`` is ``"listed"`` unless 0.6.0 saved it.
     """
 
     replica: str
@@ -67,6 +72,7 @@ class SnapshotInfo:
     state: str
     bytes: int | None
     stored_at_ms: int | None
+    channel: str | None = None
 
 
 async def read_parts(
@@ -94,11 +100,12 @@ async def read_parts(
 
 
 async def describe_snapshots(
-    env: Environment, manifest: Manifest, cursors: Iterable[Cursor]
+    env: Environment, manifest: Manifest, cursors: Sequence[Cursor]
 ) -> tuple[SnapshotInfo, ...]:
     """Return the snapshots by replica, newest first. A log without any costs no request."""
-    listed = _listed(manifest, cursors)
-    stored = await _stored_parts(env, manifest) if any(listed.values()) else None
+    listed, older = _listed(manifest, cursors), older_listings((x.name, x.data) for x in cursors)
+    has_parts = any(listed.values()) or any(listing.kept for listing in older)
+    stored = await _stored_parts(env, manifest) if has_parts else None
 
     def info(replica: str, snapshot: StoredSnapshot) -> SnapshotInfo:
         parts = (
@@ -106,7 +113,7 @@ async def describe_snapshots(
             if stored
             else []
         )
-        if snapshot.seq < manifest.trim_point:
+        if replica in listed and snapshot.seq < manifest.trim_point:
             state = "useless"
         elif stored is None:
             state = "unknown"
@@ -120,7 +127,40 @@ async def describe_snapshots(
             stored_at_ms=max((part.modified_ms for part in parts), default=None),
         )
 
-    return tuple(info(replica, snapshot) for replica, kept in listed.items() for snapshot in kept)
+    found = [info(replica, snapshot) for replica, kept in listed.items() for snapshot in kept]
+    found += [
+        replace(info(x.owner.name, snapshot), replica=x.owner.replica, channel=x.owner.channel)
+        for x in older
+        for snapshot in x.kept
+    ]
+    return (*found, *_of_guests(cursors))
+
+
+def _of_guests(cursors: Iterable[Cursor]) -> list[SnapshotInfo]:
+    found = filter(None, (guest_in(cursor.name, cursor.data) for cursor in cursors))
+    return [
+        SnapshotInfo(
+            replica=guest.replica,
+            seq=snapshot.number,
+            state="listed",
+            bytes=snapshot.size_bytes,
+            stored_at_ms=snapshot.saved_ms,
+            channel=guest.channel,
+        )
+        for guest in sorted(found, key=lambda guest: (guest.channel, guest.replica))
+        for snapshot in guest.snapshots
+    ]
+
+
+def older_listings(cursors: Iterable[tuple[str, bytes]]) -> list[Listing]:
+    """Return the lists of channels' snapshots that 0.6.0 wrote, given the data of a log's cursors."""
+    found = []
+    for name, data in cursors:
+        if name.startswith(snapshots.CURSOR_PREFIX):
+            # Other data belongs to the log's own replicas, or to a newer version.
+            with suppress(Corrupt, InvalidRequest):
+                found.append(records.decode_listing(data))
+    return found
 
 
 async def _stored_parts(env: Environment, manifest: Manifest) -> dict[str, ObjectInfo] | None:

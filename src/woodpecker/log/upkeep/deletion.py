@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from collections.abc import Sequence
 
 from woodpecker.errors import (
     Conflict,
@@ -25,13 +26,12 @@ from woodpecker.log.environment import Environment
 from woodpecker.log.formats import keys, notes
 from woodpecker.log.integrity.notes import try_note
 from woodpecker.log.metadata.serials import clear_serial
-from woodpecker.log.replicas.channel_snapshots import listings_in
+from woodpecker.log.replicas.guests import Owner, needing_channels
 from woodpecker.log.rules.collect import BlockItem
 from woodpecker.log.rules.commands import BuryLog, Ownership, RemoveGrave
 from woodpecker.log.rules.manifest import Grave, Manifest
 from woodpecker.log.rules.retention import clocks_agree
-from woodpecker.log.rules.service_logs import check_free
-from woodpecker.log.rules.snapshots import CURSOR_PREFIX
+from woodpecker.log.rules.service_logs import check_free, is_hidden
 from woodpecker.log.rules.staleness import is_reservation
 from woodpecker.log.upkeep.collect import file_ref, file_store, item_of
 from woodpecker.log.upkeep.held_deletions import leave_for_holders
@@ -85,21 +85,40 @@ async def delete_log(
 
 
 async def _check_no_channel_needs(env: Environment, manifest: Manifest) -> None:
-    """Raise InvalidRequest if a log lists snapshots of a channel's replica [C1073].
+    """Raise InvalidRequest if a log has snapshots of a channel's replica [C1073]."""
+    if owners := await _guests_of(env, manifest):
+        raise InvalidRequest(
+            f"log {manifest.name!r} was not deleted, because it has the snapshots of {_named(owners)}, "
+            "which are the only copy of what their channels have trimmed. To get a channel back with "
+            "its older snapshots, run `woodpecker restore PLACE --channel NAME=NEW`. If a replica is "
+            f"no longer used, {owners[0].removal}. To lose them all, force the deletion"
+        )
 
-    Only the service knows whether that channel is trimmed, and it may be in another store.
+
+async def snapshots_lost_with(env: Environment, name: str) -> str:
+    """Say whose snapshots a user's forced deletion of a log would destroy, or return "".
+
+    Raises: InvalidRequest: it is a hidden log, which goes only with its channel [C1200].
     """
+    manifest = (await env.catalog.load(name)).manifest
+    if manifest is None or manifest.is_tombstone:
+        return ""
+    if is_hidden(manifest) and not manifest.deleting:
+        check_free(manifest)
+    with contextlib.suppress(Corrupt):
+        return _named(await _guests_of(env, manifest))
+    return ""
+
+
+async def _guests_of(env: Environment, manifest: Manifest) -> list[Owner]:
     cursors = () if manifest.deleting else await ordinary_cursors(env, manifest.log_id)
-    if not (owners := [listing.owner for listing in listings_in(cursors) if listing.kept]):
-        return
-    name, others = manifest.name, f" and of {len(owners) - 1:,} more" * (len(owners) > 1)
-    raise InvalidRequest(
-        f"log {name!r} was not deleted, because it has the snapshots of {owners[0]}{others}, which "
-        "are the only copy of what their channels have trimmed. To get older snapshots back, "
-        f"restore the log under another name with `woodpecker restore PLACE --log {name}=NEW`. If "
-        f"a replica is no longer used, run `woodpecker cursor delete {name} "
-        f"{CURSOR_PREFIX}{owners[0].name} --force`. To lose them all, force the deletion"
-    )
+    data = ((stored.name, stored.cursor.data) for stored in cursors if stored.cursor)
+    return await needing_channels(env, manifest.name, data)
+
+
+def _named(owners: Sequence[Owner]) -> str:
+    others = f" and of {len(owners) - 1:,} more" * (len(owners) > 1)
+    return owners[0].name + others if owners else ""
 
 
 async def finish_deletions(env: Environment, name: str) -> int:

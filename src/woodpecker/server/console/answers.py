@@ -462,7 +462,7 @@ class Cursor(Answer):
 
 
 class Snapshot(Answer):
-    """A replica's state before ``seq``. ``state`` is stored, incomplete, useless or unknown."""
+    """A replica's state before ``seq``. ``state`` is stored, listed, incomplete, useless or unknown."""
 
     replica: str
     seq: int

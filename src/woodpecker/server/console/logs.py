@@ -65,7 +65,8 @@ async def describe_log(backend: Backend, asked: Named) -> answers.LogDetail:
         losses=[f"from seq {loss.from_seq}: {loss.reason}" for loss in found.losses],
         snapshots=[
             answers.Snapshot(
-                replica=snapshot.replica,
+                replica=snapshot.replica
+                + (f" (channel {snapshot.channel})" if snapshot.channel else ""),
                 seq=snapshot.seq,
                 state=snapshot.state,
                 size_bytes=snapshot.bytes,

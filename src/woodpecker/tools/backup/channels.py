@@ -33,6 +33,7 @@ from woodpecker.streaming.core.channels.topic_attributes import repaired
 from woodpecker.streaming.core.features import (
     GROWTH_CUTS,
     OLDEST_SERVED,
+    REPLICAS,
     needs_level,
 )
 from woodpecker.streaming.core.fold import Fold
@@ -54,6 +55,7 @@ from woodpecker.streaming.requests.backup import (
 )
 from woodpecker.tables.iceberg.core.names import table_of
 from woodpecker.tools.backup import comparing
+from woodpecker.tools.backup.channel_replicas import RestoredReplicas
 from woodpecker.tools.backup.extracting import BackedUpService, copy_entry
 from woodpecker.tools.backup.new_log import SETTINGS, ArchiveWriter, new_log
 from woodpecker.tools.backup.problems import Losses
@@ -70,6 +72,7 @@ class RestoredChannel:
     bytes: int
     groups: tuple[str, ...]
     subscriptions: tuple[str, ...]
+    replicas: tuple[str, ...] = ()
 
 
 class ChannelRestore:
@@ -98,6 +101,7 @@ class ChannelRestore:
         self._request = REQUEST_PREFIX + digest_of(f"{backup.identity} {name}".encode())
         self._what = f"restore channel {new_name!r}"
         self._losses = losses
+        self._replicas = RestoredReplicas(backup, self._partitions, losses)
         self._sources: list[Fold] = []  # the fold of each partition's log
         self._missing: list[tuple[int, BroadcastCopy]] = []  # with the vcids in the backup
 
@@ -111,6 +115,7 @@ class ChannelRestore:
         """
         await require_served_level(self._records)
         await self._load_sources()
+        await self._replicas.load()
         topic = await self._topic(ages)
         if await self._is_there(topic, ages):
             return None
@@ -128,6 +133,8 @@ class ChannelRestore:
             raise
 
     async def _restore(self, topic: VchannelRecord) -> RestoredChannel:
+        if self._replicas.found and await find_level(self._records) < REPLICAS:
+            raise InvalidRequest(needs_level("restoring a channel that has replicas", REPLICAS))
         homes, decided = await self._homes()
         mode, count = mode_of(topic.attributes), topic.partitions
         begin = BeginRestore(name=topic.name, partitions=count, mode=mode)
@@ -142,6 +149,7 @@ class ChannelRestore:
         )
         async with new_log(self._env, wanted, mode, fold.next_seq) as log:
             await self._copy_messages(log, fold, vcid, decided)
+            await self._replicas.copy(self._env, vcid)
             rules.finish_growth(fold)
             originals = await self._originals(vcid)
             last = (await self._records.load(VCHANNELS.key(topic.name))).record
@@ -165,6 +173,9 @@ class ChannelRestore:
                 single_subscriptions=topic.single_subscriptions,
             )
             await ask_coordinator(self._service, finish, self._what, changes=True)
+        return self._result(fold, count, groups)
+
+    def _result(self, fold: Fold, count: int, groups: Sequence[str]) -> RestoredChannel:
         slices = [slice_ for archive in fold.archives.values() for slice_ in archive.slices]
         # A slice can begin with messages that were trimmed.
         counts = (
@@ -180,6 +191,7 @@ class ChannelRestore:
             bytes=sum(slice_.content_bytes for slice_ in slices),
             groups=tuple(groups),
             subscriptions=tuple(sorted({name for _, name in (*fold.subscriptions, *fold.queues)})),
+            replicas=tuple(sorted({replica.record.name for replica in self._replicas.found})),
         )
 
     async def _originals(self, first: int) -> dict[int, dict[int, int]]:
@@ -351,6 +363,8 @@ class ChannelRestore:
             rules.add_partition(
                 fold, topic, first + index, index, source, old.vcid, without=left_out
             )
+            holders = (x.key for x in self._replicas.found)
+            rules.add_holds(fold, first + index, index, source, old.vcid, holders)
         return fold
 
     async def _copy_messages(

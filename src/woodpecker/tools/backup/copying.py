@@ -24,7 +24,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from woodpecker.app.replica_checks import Channels, NeededLogs, is_overtaken, stranded
+from woodpecker.app.unadopted_replicas import NeededLogs, is_overtaken, stranded
 from woodpecker.base.host.file_names import new_file_for
 from woodpecker.base.host.local_paths import local_path
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -59,8 +59,10 @@ from woodpecker.streaming.core.backup.restoring import (
 )
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
+from woodpecker.streaming.core.replicas.fitting import Channels
 from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.upkeep.forks import load_history
 from woodpecker.tools.backup.checking import ObjectChecks
 from woodpecker.tools.backup.ends import CopyPlan, fold_at, overtaken
 from woodpecker.tools.backup.index import INDEX, LOGS, Backup, Meter, Told, make_empty, write_index
@@ -68,6 +70,7 @@ from woodpecker.tools.backup.locating import refuse_inside_store
 from woodpecker.tools.backup.planning import Plan, SplitMeanwhile, planning
 from woodpecker.tools.backup.problems import advice_for, as_one, texts_of
 from woodpecker.tools.backup.records import layout_of
+from woodpecker.tools.backup.replicas import ReplicaCopies
 
 COPY_RETRIES = 3
 TRIMMED = "lacks entries that were trimmed meanwhile"
@@ -183,6 +186,7 @@ async def _copy_once(
     if problems and not logs:
         raise as_one("nothing could be backed up", problems)
     problems += plan.damage + copier.problems
+    problems += await copier.replicas.problems()
     problems += await copier.needed_logs.problems(client.environment)
     contents = {plan.pchannels[name]: copy.contents for name, copy in copier.copies.items()}
     for name, copy in copier.copies.items():
@@ -198,13 +202,14 @@ async def _copy_once(
         tails={name: planned.snapshot.tail for name, planned in plan.copies.items()},
         caveat=plan.caveat,
         lacks=texts_of(problems),
-        short_logs=tuple(copier.short_logs),
+        short_logs=(*copier.short_logs, *copier.replicas.short_logs),
+        hidden_logs=tuple(sorted(plan.hidden.keys() & set(logs))),
         is_checked=True,
     )
     return backup, problems
 
 
-async def _check_replicas(
+async def _check_unadopted(
     log: Log, listings: list[Listing], channels: Channels, copied: Container[str]
 ) -> list[Corrupt]:
     """Return an error for each replica that cannot start from the copy, but might from the store."""
@@ -256,7 +261,8 @@ class _Copier:
     Attributes:
         copies: those of the pchannels, by the name of the log.
         problems: what is wrong with the logs that were copied.
-        needed_logs: the logs of snapshots that the channels at the cut need.
+        replicas: those of the channels at the cut.
+        needed_logs: the logs in which those channels have snapshots that are not adopted yet.
         short_logs: as in ``Backup``. A restore of one channel finds damage in an archive by itself.
     """
 
@@ -270,16 +276,19 @@ class _Copier:
         self._plan = plan
         self._checks = ObjectChecks()
         self._needs: dict[str, _Needs | None] = {}
-        self._channels: Channels | None = None  # as at the cut, if a replica has snapshots
+        self._channels = Channels(plan.partitions())  # filled only if there are replicas
+        self._has_replicas = bool(plan.hidden) or any(
+            listings_in(start.cursors) for start in plan.starts.values()
+        )
+        self.replicas = ReplicaCopies(self._env, self._channels, plan.hidden)
 
     async def fold_all(self) -> None:
         """Find out what the pchannels need. A parent may be copied before its child."""
-        if any(listings_in(start.cursors) for start in self._plan.starts.values()):
-            self._channels = Channels(self._plan.partition_counts())
         for name, plan in self._plan.copies.items():
             # The copy meets the same error, or else notices that this has failed.
             with suppress(WoodpeckerError):
                 self._needs[name] = await self._fold(plan)
+        await self.replicas.choose()
 
     async def copy(self, name: str, target: Target) -> ExportReport:
         """Export one log. Raises: whatever leaves no usable copy."""
@@ -292,7 +301,8 @@ class _Copier:
         return copy.report
 
     async def _copy_plain(self, name: str, target: Target) -> ExportReport:
-        start, output = self._plan.starts[name], target()
+        start, output = self.replicas.start_of(name, self._plan.starts[name]), target()
+        output.wants = self.replicas.filter_of(name)
         log, snapshot = self._log_of(start.manifest), await with_tail(self._env, start)
         try:
             report = await export_until(self._env, snapshot, None, output)
@@ -300,16 +310,17 @@ class _Copier:
             if await log.earliest() == start.manifest.trim_point:
                 raise
             output, snapshot = target(), await take_snapshot(self._env, name, log.log_id)
+            output.wants = self.replicas.filter_of(name)
             report = await export_until(self._env, snapshot, None, output)
         # Without a hold, a deletion may have removed objects before they were listed.
         await self._env.catalog.read(name, log_id=log.log_id)
         problems = _problems_of(snapshot, output)
         if output.earliest > _earliest(start.manifest):
             problems.append(overtaken(name, TRIMMED))
-        if self._channels is not None:
-            listings = listings_in(snapshot.cursors)
-            self.needed_logs.add_listings(name, listings)
-            problems += await _check_replicas(log, listings, self._channels, output.digests)
+        await self.replicas.check(name, output.digests)
+        listings = listings_in(snapshot.cursors)
+        self.needed_logs.add_listings(name, listings)
+        problems += await _check_unadopted(log, listings, self._channels, output.digests)
         self.problems += problems
         self.short_logs += [name] if problems else []
         return report
@@ -370,14 +381,14 @@ class _Copier:
         log, refs = self._log_of(plan.snapshot.manifest), plan.checkpoints
         # After a restore, ``has_archive`` is missing until the log gets a leader.
         has_slices = (await self._checkpoints_of(log)).has_archive or any(r.copied for r in refs)
-        is_needed = has_slices or self._channels is not None
+        is_needed = has_slices or self._has_replicas
         fold = await fold_at(log, plan.end, refs, self._env.runtime)
         if fold is None and is_needed:
             return None
         fold = fold or Fold()
         self.needed_logs.add_partitions(fold)
-        if self._channels is not None:
-            await self._channels.add(log, fold)
+        if self._has_replicas or fold.holds:
+            self._channels.add(fold, await load_history(log))
         self._checks.add(self._plan.pchannels[log.name], fold)
         return _Needs(objects=own_objects(fold), borrowed=borrowed_by(fold))
 

@@ -243,13 +243,16 @@ class BackedUpService:
         await rest.count_older()
         return rest
 
-    async def _log(self, pchannel: str) -> StoredLog:
-        name = log_of(pchannel)
+    async def stored_log(self, name: str) -> StoredLog:
+        """Open any log of the backup. Raises: Corrupt."""
         if name not in self.contents.logs:
             raise Corrupt(f"{self._source.where} lacks log {name!r}", where=name)
         if name not in self._logs:
             self._logs[name] = await self._source.log(name, self._runtime)
         return self._logs[name]
+
+    async def _log(self, pchannel: str) -> StoredLog:
+        return await self.stored_log(log_of(pchannel))
 
 
 class Rest:

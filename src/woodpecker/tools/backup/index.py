@@ -54,6 +54,7 @@ class Backup:
     ``caveat`` says why the backup is not one moment of the service. It is empty if the backup is.
     ``lacks`` says what is missing or was damaged in the store. It is empty for a good backup.
     ``short_logs`` names those of its logs that may lack acknowledged entries, or a snapshot.
+    ``hidden_logs`` names those that have the records and snapshots of channels' replicas.
     ``is_checked`` is False for a backup of a version that did not check archives.
     """
 
@@ -64,6 +65,7 @@ class Backup:
     caveat: str = ""
     lacks: tuple[str, ...] = ()
     short_logs: tuple[str, ...] = ()
+    hidden_logs: tuple[str, ...] = ()
     is_checked: bool = False
 
     @property
@@ -131,6 +133,8 @@ def encode_index(
         "short_logs": backup.short_logs,
         "is_checked": backup.is_checked,
     }
+    if backup.hidden_logs:
+        document["hidden_logs"] = backup.hidden_logs
     if recipes is not None:
         document["recipes"] = {name: recipes[name] for name in backup.logs}
     if origin is not None:
@@ -171,6 +175,7 @@ def parse_index(data: bytes, where: str) -> Index:
             caveat=str(document.get("caveat", "")),
             lacks=tuple(document.get("lacks", ())),
             short_logs=tuple(document.get("short_logs", ())),
+            hidden_logs=tuple(document.get("hidden_logs", ())),
             is_checked=bool(document.get("is_checked")),
         )
         recipes = {name: Chunk(*fields) for name, fields in document.get("recipes", {}).items()}

@@ -35,6 +35,7 @@ from woodpecker.log.rules.ids import Kind
 from woodpecker.log.upkeep.holds import PATIENCE_S
 from woodpecker.streaming.codec.records import RESTORED_LOGS
 from woodpecker.streaming.codec.slices import Entry, SliceWriter
+from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLogs
 from woodpecker.streaming.core.archive.records import ArchiveObject, Slice
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.backup import adoption
@@ -97,7 +98,7 @@ async def _reserve(env: Environment, records: StreamRecords, wanted: RestoredLog
 async def _abandon(
     env: Environment, records: StreamRecords, name: str, attempt: RestoredLog
 ) -> RestoredLog:
-    """Delete the log of an attempt unless the service has adopted it [C245]."""
+    """Delete the logs of an attempt unless the service has adopted it [C245]."""
     stored = await records.change(
         RESTORED_LOGS.key(name),
         lambda found: adoption.decided(found or attempt, attempt.vcid, Stage.ABANDONED),
@@ -105,6 +106,8 @@ async def _abandon(
     if not adoption.is_at(stored.record, attempt.vcid, Stage.ADOPTED):
         with suppress(NotFound):
             await delete_unused_log(env, records, log_of(name), attempt.log_id)
+        if (hidden := await HiddenLogs(env).find(attempt.vcid)) is not None:
+            await hidden.delete()
     return stored.record
 
 

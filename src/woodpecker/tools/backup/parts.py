@@ -104,6 +104,7 @@ def check_parts(source: Source, parts: Parts) -> None:
     """Check all names before anything is written. Raises: NotFound, InvalidRequest."""
     backup, channels = source.index.backup, active_channels(source)
     of_service = {record.log for record in all_of(backup.records, PCHANNELS)}
+    of_service.update(backup.hidden_logs)
     for new, old in parts.logs.items():
         if old in of_service or may_be_used(check_name(new)):
             name = old if old in of_service else new

@@ -22,12 +22,16 @@ from woodpecker.log.handle import Log
 from woodpecker.log.integrity.notes import name_notes
 from woodpecker.log.read.reader_start import acknowledged_tail
 from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.service_logs import HIDDEN_PREFIX, is_hidden, may_be_hidden
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.upkeep.deletion import finish_deletions
 from woodpecker.log.upkeep.holds import holding
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.ends import may_have_committed
 from woodpecker.streaming.core.channels.modes import is_restored
+from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.core.replicas.fitting import Channels
+from woodpecker.streaming.core.replicas.names import hidden_log
 from woodpecker.streaming.core.splits.layout import FIRST_CHILD, LayoutRecord, log_of
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.stamps import stamps_of
@@ -94,17 +98,32 @@ class Plan:
         """The ids of the logs that are held."""
         return {log.log_id for log, _ in self._held.values()}
 
-    def partition_counts(self) -> dict[str, int]:
-        """Return how many partitions each channel has at the cut."""
-        return {record.name: record.partitions for record in all_of(self._values, codec.VCHANNELS)}
+    @property
+    def hidden(self) -> dict[str, Start]:
+        """The starts of the channels' hidden logs."""
+        return {name: start for name, start in self.starts.items() if is_hidden(start.manifest)}
+
+    def partitions(self) -> list[VchannelRecord]:
+        """Return the records of the channels and their partitions at the cut."""
+        return all_of(self._values, codec.VCHANNELS)
 
     async def choose(self, stack: AsyncExitStack) -> None:
         """Hold the logs until ``stack`` ends, and choose their ends at a cut if there can be one."""
+        await self._choose_ends(stack)
+        # The others belong to channels that are being deleted, or that a restore is still writing.
+        needed = {hidden_log(vcid) for vcid in Channels(self.partitions()).topics}
+        for name in self.hidden.keys() - needed:
+            await self.release(name)
+            del self.starts[name]
+        self.logs = sorted({*self.copies, *self.starts})
+
+    async def _choose_ends(self, stack: AsyncExitStack) -> None:
         for tries_left in reversed(range(CUT_TRIES)):
             await self._look(stack)
             try:
                 await self._end_at(await find_cut(self._env, self._values, self.copies))
-                return
+                if not (await self._hold_new_hidden(stack) and tries_left):
+                    return
             except NoCut as error:
                 if error.is_final or not tries_left:
                     self.caveat = CAVEAT.format(error, error.advice)
@@ -115,6 +134,19 @@ class Plan:
             self.copies = await plan_together(self._env, logs, list(self.copies.values()))
         except Corrupt as error:
             self.damage.append(Corrupt(f"transactions may be in it in part: {error}"))
+        await self._hold_new_hidden(stack)
+
+    async def _hold_new_hidden(self, stack: AsyncExitStack) -> bool:
+        """Hold the hidden logs that are newer than the plan, and return whether there are any.
+
+        Their replicas may have trimmed before the cut, and replaced those snapshots since [C852].
+        """
+        if not self.pchannels:
+            return False
+        listed = await self._env.catalog.names(HIDDEN_PREFIX, damaged=True)
+        new = set(filter(may_be_hidden, listed)) - self._held.keys() - self.lost.keys()
+        await self._for_each(partial(self._hold_plain, stack), new)
+        return bool(new)
 
     async def _look(self, stack: AsyncExitStack) -> None:
         """Read the records, hold the logs that they name, and only then read the tails [L33]."""
@@ -127,10 +159,11 @@ class Plan:
         listed = await _logs_to_copy(self._client, self._stored, self.pchannels)
         plain = set(listed) - self.pchannels.keys() - self._held.keys()
         await self._for_each(partial(self._hold_plain, stack), plain)
+        # A record may name parts in any log, so it counts only if all were held before it was read.
+        await self._for_each(self._read_again, self.hidden.keys())
         self.copies = await self._for_each(
             lambda name: plan_alone(self._env, self._held[name][0]), self.pchannels.keys()
         )
-        self.logs = sorted({*self.copies, *self.starts})
 
     async def _for_each(
         self, work: Callable[[str], Awaitable[T]], names: AbstractSet[str]
@@ -170,6 +203,11 @@ class Plan:
         with suppress(NotFound):
             log = await self._hold(stack, name)
             self.starts[name] = await read_start(self._env, name, log.log_id)
+
+    async def _read_again(self, name: str) -> None:
+        # If its channel is deleted before the cut, the backup leaves the log out.
+        with suppress(NotFound):
+            self.starts[name] = await read_start(self._env, name, self._held[name][0].log_id)
 
     async def _end_at(self, cut: Cut) -> None:
         async def wait_until_readable(name: str) -> None:

@@ -18,6 +18,7 @@ from woodpecker.log.formats.records import RestoreRecord
 from woodpecker.log.handle import Log
 from woodpecker.log.rules.manifest import Options, Segment
 from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.coordinator.replicas.hidden_log import CLAIM
 from woodpecker.streaming.core.backup.expiry import AgeLimits
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.tools.backup.core.catalog import Finished
@@ -161,8 +162,9 @@ async def restore_log(
 ) -> ExportReport:
     """Import one log of a backup. Raises: as ``client.import_log``."""
     adjust = partial(restored_options, ages, new_name)
+    claim = CLAIM if name in source.index.backup.hidden_logs else None
     async with source.frames(name, None if meter is None else meter.advance) as frames:
-        return await import_frames(env, new_name, frames, adjust=adjust)
+        return await import_frames(env, new_name, frames, adjust=adjust, claim=claim)
 
 
 def restored_options(

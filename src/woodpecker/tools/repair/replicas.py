@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.app.replica_checks import Channels, can_start, is_usable, read_channels
+from woodpecker.app.replica_checks import read_channels
+from woodpecker.app.unadopted_replicas import can_start, followed_by, is_usable
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.log.cursor import cursors_of
 from woodpecker.log.environment import Environment
@@ -19,6 +20,8 @@ from woodpecker.log.rules import snapshots
 from woodpecker.log.rules.channel_snapshots import HEAD, Head, Listing
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.service_logs import service_of
+from woodpecker.streaming.core.replicas.fitting import Channels
+from woodpecker.tools.repair.channel_replicas import relist_channel
 from woodpecker.tools.repair.report import Findings
 
 
@@ -50,8 +53,10 @@ async def relist_snapshots(env: Environment, manifest: Manifest, *, dry_run: boo
 async def relist_for_channels(
     env: Environment, manifests: Iterable[Manifest], *, dry_run: bool
 ) -> Findings:
-    """Give each replica of a channel that cannot start its newest snapshot that fits the channel."""
-    findings, channels = Findings(), None
+    """Give the replicas of channels the snapshots that their lists lack."""
+    findings, channels = Findings(), await _channels_if_readable(env)
+    for topic in channels.topics.values():
+        findings.add(await relist_channel(env, channels, topic, dry_run=dry_run))
     for manifest in manifests:
         if manifest.deleting or service_of(manifest):
             continue
@@ -61,8 +66,7 @@ async def relist_for_channels(
         listings = {head.owner.name: Listing(owner=head.owner) for head in heads}
         listings |= {existing.owner.name: existing for existing in await log.listings()}
         for listing in listings.values():
-            channels = channels or await _channels_if_readable(env)
-            findings.add(await _relist_one(log, listing, heads, channels, dry_run=dry_run))
+            findings.add(await _relist_unadopted(log, listing, heads, channels, dry_run=dry_run))
     return findings
 
 
@@ -70,10 +74,10 @@ async def _channels_if_readable(env: Environment) -> Channels:
     # Until the service is repaired, a plan can only look for snapshots that are gone.
     with suppress(Corrupt, NotFound):
         return await read_channels(env)
-    return Channels({})
+    return Channels()
 
 
-async def _relist_one(
+async def _relist_unadopted(
     log: SnapshotLog, listing: Listing, heads: list[Head], channels: Channels, *, dry_run: bool
 ) -> Findings:
     owner = listing.owner
@@ -91,7 +95,7 @@ async def _relist_one(
                 await log.swap(owner, listing.kept, (head.snapshot,))
             text = f"{owner} gets back its snapshot {head.snapshot.seq} in log {log.name!r}"
             return Findings(changes=[text])
-    if not listing.kept and channels.continue_from(owner, ()) is None:
+    if not listing.kept and followed_by(owner, channels) is None:
         return Findings()
     return Findings(unknown=[f"the state of {owner}, which has no usable snapshot"])
 

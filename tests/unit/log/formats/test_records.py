@@ -61,6 +61,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "pairing": records.decode_pairing,
     "heartbeats": records.decode_heartbeats,
     "snapshots": records.decode_snapshots,
+    "guest": records.decode_guest,
     "channelsnapshots": records.decode_listing,
     # Places are equal if their seqs and indexes are, but every field counts here.
     "snapshothead": lambda data, **where: asdict(records.decode_snapshot_head(data, **where)),

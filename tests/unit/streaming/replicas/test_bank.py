@@ -18,7 +18,7 @@ from tests.unit.tools.backup.place_kit import Site
 from tests.unit.tools.backup.test_parts import bring_back
 
 import woodpecker as wp
-from woodpecker.app.replica_checks import verify_replicas
+from woodpecker.app.unadopted_replicas import verify_listings as verify_replicas
 from woodpecker.base.runtime.tasks import cancel_and_wait
 
 UNKNOWN = (wp.Unavailable, wp.OutcomeUnknown, wp.Aborted, wp.Fenced)

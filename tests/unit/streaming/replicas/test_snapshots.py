@@ -25,7 +25,7 @@ from tests.unit.tools.backup.kit import Address, back_up, restored
 from tests.unit.tools.backup.test_parts import bring_back, serving
 
 import woodpecker as wp
-from woodpecker.app.replica_checks import verify_replicas
+from woodpecker.app.unadopted_replicas import verify_listings as verify_replicas
 from woodpecker.log.replicas import snapshots
 from woodpecker.log.replicas.channel_snapshots import SnapshotLog
 from woodpecker.log.upkeep.holds import holding
@@ -237,7 +237,7 @@ async def test_the_snapshots_of_a_deleted_channel_are_refused_by_name():
             wp.InvalidRequest, match=f"another channel.*delete saved {CURSOR} --force"
         ):
             await recovered(db)
-        await (await db.saved.cursor(CURSOR)).delete()
+        await (await db.saved.cursor(CURSOR)).delete(force=True)
         await with_snapshots(db, "c")
         assert await recovered(db) == "c0 c1"
 
@@ -417,8 +417,8 @@ async def test_a_load_that_returns_its_state_ends_the_replica_before_it_saves():
 async def test_a_log_with_snapshots_of_a_channel_is_deleted_only_by_force():
     async with database() as db:
         await with_snapshots(db, "ab")
-        with pytest.raises(wp.InvalidRequest, match=r"channel 'rows'.*under another name"):
+        with pytest.raises(wp.InvalidRequest, match=r"channel 'rows'.*--channel NAME=NEW"):
             await db.store.delete_log("saved")
         assert await recovered(db) == "a0 a1 b0 b1"
-        await (await db.saved.cursor(CURSOR)).delete()
+        await (await db.saved.cursor(CURSOR)).delete(force=True)
         await db.store.delete_log("saved")

@@ -16,11 +16,13 @@ from woodpecker.log.integrity.notes import note_import
 from woodpecker.log.metadata.cas import Swap, Write
 from woodpecker.log.metadata.cursors import StoredCursor
 from woodpecker.log.objects import LogObjects
+from woodpecker.log.replicas.guests import forget_guest, note_guest
 from woodpecker.log.rules.commands import CreateLog
+from woodpecker.log.rules.guests import Guest
 from woodpecker.log.rules.manifest import Claim, Options
 from woodpecker.log.upkeep import deletion, holds
 from woodpecker.streaming.codec import replicas as codec
-from woodpecker.streaming.core.replicas import names
+from woodpecker.streaming.core.replicas import copies, names
 from woodpecker.streaming.core.replicas.records import (
     ListedSnapshot,
     ReplicaRecord,
@@ -41,6 +43,15 @@ class SeenRecord(NamedTuple):
     record: ReplicaRecord | None = None
     version: str | None = None
     nonce: str = ""
+
+
+class _NewestHead(NamedTuple):
+    replica_id: str
+    number: int
+    name: str
+
+    def is_known_to(self, record: ReplicaRecord | None) -> bool:
+        return bool(record and record.id == self.replica_id and record.next_number > self.number)
 
 
 class HiddenLogs:
@@ -111,6 +122,7 @@ class HiddenLog:
         self._objects = LogObjects(env, name, log_id)
         self._cursors = cursors_of(env)
         self._heads = heads
+        self._newest: dict[tuple[str, int], _NewestHead] = {}  # by name and partition
 
     async def delete(self) -> None:
         """Delete the log. Its objects stay until no backup holds it."""
@@ -128,10 +140,33 @@ class HiddenLog:
         found = self._cursors.all(self.log_id)
         return [self._seen(one) async for one in found if one.name.startswith(names.CURSOR_PREFIX)]
 
+    async def first_records(self) -> list[SeenRecord]:
+        """Read the records, and note the heads by which old ones are refused from now on [C1202]."""
+        heads = [obj.name for obj in await self._objects.list(names.OBJECT_PREFIX)]
+        found, newest = await self.records(), copies.newest_heads(heads)
+        for record in (seen.record for seen in found):
+            if record is not None and (own := newest.pop(record.id, None)):
+                self._newest[record.name, record.partition] = _NewestHead(record.id, *own)
+        for replica_id, (number, name) in newest.items():
+            with suppress(NotFound, Corrupt):
+                head = codec.decode_head(await self._objects.get(name))
+                key = head.replica, head.partition
+                self._newest.setdefault(key, _NewestHead(replica_id, number, name))
+        return found
+
     async def load(self, replica: str, partition: int) -> SeenRecord:
-        """Read one record."""
-        name = names.cursor_name(replica, partition)
-        return self._seen(await self._cursors.load(self.log_id, name))
+        """Read one record. Raises: StaleMetadata."""
+        name, newest = names.cursor_name(replica, partition), self._newest.get((replica, partition))
+        seen = self._seen(await self._cursors.load(self.log_id, name))
+        if newest is not None and not newest.is_known_to(seen.record):
+            try:
+                await self._objects.read(newest.name, start=0, length=1)
+            except NotFound:  # its replica was deleted
+                if self._newest.get((replica, partition)) is newest:
+                    del self._newest[replica, partition]
+            else:
+                raise copies.too_old(f"replica {replica!r}")
+        return seen
 
     async def change(
         self, replica: str, partition: int, decide: Decide, seen: SeenRecord
@@ -141,6 +176,10 @@ class HiddenLog:
         After a conflict or a lost reply, ``decide`` gets the new record, so it must be idempotent.
         """
         runtime, name = self.env.runtime, names.cursor_name(replica, partition)
+        if (newest := self._newest.get((replica, partition))) and not newest.is_known_to(
+            seen.record
+        ):
+            seen = await self.load(replica, partition)
 
         async def read() -> tuple[SeenRecord, str | None]:
             found = await self.load(replica, partition)
@@ -218,6 +257,7 @@ class HiddenLog:
         except AlreadyExists:
             return await self.head(head.replica_id, entry_of(head), afresh=True)
         self._heads.put(self.log_id, name, head, len(data))
+        self._newest[head.replica, head.partition] = _NewestHead(head.replica_id, head.number, name)
         return head
 
     # --- folders in this store ---
@@ -235,6 +275,17 @@ class HiddenLog:
                 return False
             await found[1].delete(*doomed)
         return True
+
+    async def note_guest(self, guest: Guest) -> None:
+        """Tell a user's log which snapshots a replica has in it [C1073]."""
+        with suppress(NotFound):
+            await note_guest(self.env, await self.env.catalog.read(guest.log), guest)
+
+    async def forget_guest(self, guest: Guest) -> None:
+        """Tell a user's log that a replica has nothing in it any more."""
+        with suppress(NotFound):
+            log_id = (await self.env.catalog.read(guest.log)).log_id
+            await forget_guest(self.env, log_id, guest.prefix)
 
     async def _log_of(self, folder: SnapshotFolder) -> tuple[str, LogObjects] | None:
         assert not folder.store

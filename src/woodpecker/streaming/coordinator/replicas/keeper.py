@@ -19,7 +19,7 @@ from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLog, Seen
 from woodpecker.streaming.coordinator.replicas.partitions import FollowedPartitions
 from woodpecker.streaming.coordinator.replicas.releasing import Postponed, own_folder, read_heads
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.replicas import names, rules
+from woodpecker.streaming.core.replicas import copies, names, rules
 from woodpecker.streaming.core.replicas.nodes import Nodes
 from woodpecker.streaming.core.replicas.records import (
     KeepPolicy,
@@ -314,6 +314,9 @@ class Keeper:
         after = await self._change(record, partial(rules.begun, lease=lease, keep=request.keep))
         if after.saving != lease:
             return None
+        if folder.log and not folder.store and all(head.folder != folder for head in found.valid):
+            channel = self.partitions.channel
+            await self.log.note_guest(copies.guest_of(record, channel, folder, (), self.log.name))
         number, token = lease.number, lease.token
         return replace(
             reply, outcome=requests.GRANTED, number=number, token=token, folder=folder, base=base

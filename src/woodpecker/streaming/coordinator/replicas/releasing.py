@@ -16,7 +16,7 @@ from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLog, SeenRecord
 from woodpecker.streaming.coordinator.replicas.partitions import FollowedPartitions, position_of
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.replicas import garbage, names, rules
+from woodpecker.streaming.core.replicas import copies, garbage, names, rules
 from woodpecker.streaming.core.replicas.garbage import FolderSweep
 from woodpecker.streaming.core.replicas.records import (
     ListedSnapshot,
@@ -87,7 +87,7 @@ async def release(
         refusal = error
     seen = seen or await log.load(name, partitions.partition)
     if seen.record is not None:
-        await sweep(log, seen.record)
+        await sweep(log, seen.record, partitions.channel)
     if refusal is not None:
         raise refusal
     return seen
@@ -105,7 +105,7 @@ async def _held_positions(
     return tuple(position_of(position, at) for at, position in enumerate(saved, first_number))
 
 
-async def sweep(log: HiddenLog, record: ReplicaRecord) -> None:
+async def sweep(log: HiddenLog, record: ReplicaRecord, channel: str = "") -> None:
     """Delete a replica's garbage in the service's store [C1113]. Raises: as ``release``."""
     if record.next_number == 1:
         return
@@ -113,12 +113,18 @@ async def sweep(log: HiddenLog, record: ReplicaRecord) -> None:
     # The heads go first, so that a repair never finds one whose parts are gone.
     for folder in (own_folder(record), *(one for one in record.folders if not one.store)):
         if (allowed := rules.sweep_of(record, folder, heads)) is not None:
+            guest = copies.guest_of(record, channel, folder, heads.values(), log.name)
+            is_used = guest.snapshots or (record.saving and record.saving.folder == folder)
+            if folder.log and is_used:
+                await log.note_guest(guest)
             doomed = garbage.garbage(allowed, await log.sizes(folder))
             doomed.sort(key=names.is_head, reverse=True)
             if folder.log and doomed and await log.is_held():
                 raise Postponed
             if not await log.delete_unless_held(folder, doomed):
                 raise Postponed
+            if folder.log and not is_used:
+                await log.forget_guest(guest)
 
 
 async def distant_sweeps(log: HiddenLog, record: ReplicaRecord) -> list[FolderSweep]:

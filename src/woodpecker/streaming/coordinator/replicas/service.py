@@ -175,7 +175,7 @@ class Replicas:
                 self._unread.discard(vcid)
                 return None
             channel = _Channel(topic, log)
-            for seen in await log.records() if found else ():
+            for seen in await log.first_records() if found else ():
                 if seen.record is not None:
                     self._keeper_in(channel, (seen.record.name, seen.record.partition)).note(seen)
             self._channels[vcid] = channel

@@ -34,6 +34,8 @@ from woodpecker.streaming.core.mirror.rules import copies_of
 from woodpecker.streaming.core.mirror.source import former_source_of, source_of
 from woodpecker.streaming.core.offsets import Offsets, counted
 from woodpecker.streaming.core.records import BroadcastRecord, VchannelRecord, partition_name
+from woodpecker.streaming.core.replicas.records import WHOLE
+from woodpecker.streaming.core.tables.holds import Hold
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.tables.transactional_ids import Phase
 from woodpecker.streaming.core.values import GrowthCut
@@ -161,12 +163,23 @@ def add_partition(
     for key in source.subscriptions.keys_of(old):
         if key[1] not in without:
             fold.subscriptions.put((vcid, key[1]), source.subscriptions[key])
-    for _, holder in source.holds.keys_of(old):
-        fold.holds.put((vcid, holder), source.holds[old, holder])
     if source_of(topic.attributes) is not None:
         fold.mirrors[vcid] = source.mirrors.get(old, LastCopy())
     elif former_source_of(topic.attributes) is not None and old in source.promotions:
         fold.promotions[vcid] = source.promotions[old]
+
+
+def add_holds(
+    fold: Fold, vcid: int, index: int, source: Fold, old: int, replicas: Iterable[tuple[str, int]]
+) -> None:
+    """Give a partition the holds of the restored replicas, which are given with their partitions.
+
+    One that the backup lacks keeps everything, until the coordinator sets it from the record.
+    """
+    for name, partition in replicas:
+        if partition in (WHOLE, index):
+            holder = name, partition == WHOLE
+            fold.holds.put((vcid, holder), source.holds.get((old, holder)) or Hold(0, 0, 0))
 
 
 def finish_growth(fold: Fold) -> None:
