@@ -6,6 +6,7 @@ import asyncio
 import os
 import time
 
+import pytest
 from tests.combinations.day.clients.base import TIMEOUT_S, Client, Login
 from tests.combinations.day.feature import Feature
 from tests.combinations.day.topics import TOPIC, Topic
@@ -22,6 +23,8 @@ MEASURED_S = 1
 class MergedCalls(Feature):
     """Calls share a batch of the topic, which the rest of the day reads, resets and restores.
 
+    Some of them have conditions.
+
     Credits are scaled down for the whole day, so that a flood of some kilobytes widens one.
     """
 
@@ -37,6 +40,7 @@ class MergedCalls(Feature):
         lists = asyncio.run(_send_and_read(Client(day.service, day.user), messages))
         assert [text for some in lists for text in some] == [text for _, text in messages]
         assert len(lists) < CALLS, "no calls were merged"
+        messages += asyncio.run(_race(Client(day.service, day.user), day.keys[0]))
         day.sent[TOPIC] += messages
         for position in day.positions:
             position.unread += messages
@@ -76,6 +80,21 @@ async def _flood(driver, *, is_in_bucket):
         assert is_wide() == is_in_bucket, granted
         assert min(granted) == USUAL_CREDIT_BYTES
         assert [one.payload async for one in channel.consume(end="tail")] == sent
+
+
+async def _race(driver, key):
+    """Only one of several conditional writes wins, and no later reader may see the others."""
+    async with (
+        _connect(driver) as client,
+        (await client.open_channel(TOPIC)).producer() as producer,
+    ):
+        since = await producer.send(b"before a race", key=key)
+        calls = [producer.send(text, key=key, unchanged_since=since) for text in (b"won", b"lost")]
+        won, lost = await asyncio.gather(*calls, return_exceptions=True)
+        assert lost.position == won
+        with pytest.raises(wp.Conflict):
+            await producer.delete(key, unchanged_since=since)
+    return [(key, "before a race"), (key, "won")]
 
 
 async def _send_and_read(driver, messages):

@@ -17,6 +17,7 @@ from tests.combinations.stateful.administration import Protect, Wait, with_singl
 from tests.combinations.stateful.backups import with_busy_backup
 from tests.combinations.stateful.chaining import with_chains
 from tests.combinations.stateful.cluster import without_threads_and_sockets
+from tests.combinations.stateful.conditions import with_conditions
 from tests.combinations.stateful.flooding import usual_credit_of, with_flood
 from tests.combinations.stateful.mirroring import with_mirror
 from tests.combinations.stateful.reading import READERS, Read
@@ -59,6 +60,7 @@ def draw(seed):
     and three in thirteen have full processes.
     Two seeds in nine fill an Iceberg table, and two others have replicas. Every
     third one then also has a flood of calls, and about half have a bucket that checks uploads.
+    About half have conditional writes.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -108,7 +110,8 @@ def draw(seed):
         fixed |= {"short_disk": True, "eager_archive": True}
     fixed["checksums"] = seed % 17 < 8
     steps = [draw_step(Setup, **fixed), *map(draw_step, middle), *itertools.chain(*ending)]
-    return with_flood(steps, rng) if seed // 2 % 3 == 2 else steps
+    steps = with_flood(steps, rng) if seed // 2 % 3 == 2 else steps
+    return with_conditions(steps, seed) if seed % 19 % 2 else steps
 
 
 def run(steps, coverage=None):

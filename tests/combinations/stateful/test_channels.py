@@ -5,6 +5,7 @@ from collections import Counter
 from unittest.mock import Mock
 
 import pytest
+from tests.combinations.stateful.reading import READERS
 from tests.combinations.stateful.search import draw, run, shrink
 from tests.combinations.stateful.step import parse
 from tests.seeds import seeds
@@ -312,6 +313,21 @@ def test_merged_calls_keep_their_places_through_changes(credit_bytes):
     assert coverage["merged calls"]
     assert coverage["merged batches sent again"]
     assert coverage["wide credits"] or not credit_bytes
+
+
+@pytest.mark.deep
+def test_no_reader_sees_a_refused_write():
+    reads = "; ".join(f"Read(reader={name!r})" for name in READERS)
+    steps = (
+        "Setup(members=2, partitions=2, eager_archive=True); SendIf(); SendIf(is_outdated=True); "
+        "SendIf(partition=1); KafkaTransaction(then='stay open'); SendIf(); KafkaTransaction(); "
+        f"Take(); Take(name='queue'); Poll(); {reads}; Split(); SendIf(); Wait(seconds=10); {reads}; "
+        f"BringBack(); SendIf(is_outdated=True); SendIf(); Restore(); SendIf(); AddPartition(); "
+        f"SendIf(partition=-1); Take(); Poll(); {reads}"
+    )
+    coverage = Counter()
+    assert run(parse(steps), coverage) is None
+    assert coverage["outdated conditions"] and coverage["conflicts in a batch"]
 
 
 @pytest.mark.deep

@@ -8,6 +8,7 @@ from tests.kit.stream_model.archive.join_cases import JOINS
 from tests.kit.stream_model.archive.overlap_cases import OVERLAP
 from tests.kit.stream_model.catalog.cases import CATALOG
 from tests.kit.stream_model.compact import COMPACTED
+from tests.kit.stream_model.conditions import CONDITIONS
 from tests.kit.stream_model.consumers import CONSUMERS
 from tests.kit.stream_model.cursors import CURSORS
 from tests.kit.stream_model.defaults import TOPIC_DEFAULTS
@@ -48,6 +49,7 @@ PARTS = (
     COMPACTED,
     TOPIC_DEFAULTS,
     GROWTH,
+    CONDITIONS,
     CATALOG,
     RESTORES,
     STAMPS,
