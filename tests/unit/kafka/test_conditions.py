@@ -42,7 +42,7 @@ async def test_a_position_behind_an_open_transaction_conflicts(commit):
     async with (
         a_cluster() as cluster,
         StreamingClient(
-            [HEAD], dialer=cluster.network.dialer("native"), runtime=cluster.runtime
+            cluster.network.dialer("native"), [HEAD], runtime=cluster.runtime
         ) as client,
     ):
         kafka, channel = await a_producer(cluster), await client.open_channel(TOPIC)

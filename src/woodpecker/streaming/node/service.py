@@ -200,9 +200,7 @@ class StreamingNode:
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[object, Callable[[], None]] = {}
-        self.memory.meters[Purpose.REQUESTS].append(self._queued_bytes)
-        self.memory.meters[Purpose.SESSIONS].append(self._context.sessions.held_bytes)
-        self.memory.meters[Purpose.RECENT_KEYS].append(self._context.keys.held_bytes)
+        self._add_meters()
         self._billing = Billing(runtime, settings, self._owners, spent)
         self.checkups = self._new_checkups(links)
         self._statuses = Statuses(self._context, self._owners, self._billing, self.checkups)
@@ -210,6 +208,12 @@ class StreamingNode:
     @cached_property
     def _parts(self) -> Parts:
         return Parts(self._context)
+
+    def _add_meters(self) -> None:
+        meters = self.memory.meters
+        meters[Purpose.REQUESTS].append(self._queued_bytes)
+        meters[Purpose.SESSIONS].append(self._context.sessions.held_bytes)
+        meters[Purpose.RECENT_KEYS].append(self._context.keys.held_bytes)
 
     def _new_session(
         self, records: StreamRecords, runtime: Runtime, settings: StreamSettings

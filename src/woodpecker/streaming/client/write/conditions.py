@@ -6,8 +6,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain, islice
 from reprlib import repr as brief
-from typing import Literal, NamedTuple
+from typing import Literal
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Conflict, InvalidRequest
 from woodpecker.streaming.client.messages import Item, Text, as_bytes
 from woodpecker.streaming.core import position_text
@@ -33,7 +34,8 @@ PARSED_BOOKMARKS = 64
 _MOST_NUMBER = (1 << 63) - 1
 
 
-class Condition(NamedTuple):
+@dataclass(slots=True)
+class Condition:
     """The condition of one call.
 
     Attributes:
@@ -62,14 +64,16 @@ def condition_of(
     """Return the condition of a call with ``count`` messages. Raises: InvalidRequest."""
     places: Mapping[int, Place]
     if isinstance(since, Position):
-        places = _places_of([since], 1)
+        places = _place_of(since, 1)
     elif isinstance(since, str):
         places = _parsed(since)
     elif since is None:
         raise InvalidRequest("reads needs unchanged_since: give the bookmark of what you have read")
     else:
         raise InvalidRequest(f"unchanged_since is a bookmark or a Position, not {brief(since)}")
-    keys = None if reads == "all" else _keys_of(reads, settings) if reads != () else ()
+    if reads == () and count <= MOST_KEYS:
+        return Condition(places, (), CONDITION_BYTES)
+    keys = None if reads == "all" else _keys_of(reads, settings)
     if (total := count + len(keys or ())) > MOST_KEYS:
         raise InvalidRequest(too_many_keys(total))
     own_bytes = READ_BYTES * len(keys) + sum(map(len, keys)) if keys else 0
@@ -81,23 +85,21 @@ def _parsed(text: str) -> Mapping[int, Place]:
     from woodpecker.streaming.core.bookmarks import positions_in  # noqa: PLC0415  commands start faster
 
     if text.lstrip("\ufeff").lstrip().startswith(position_text.PREFIX):
-        return _places_of([Position.from_string(text)], 1)
-    return _places_of(positions_in(text), 0)
+        return _place_of(Position.from_string(text), 1)
+    return dict(chain.from_iterable(_place_of(at, 0).items() for at in positions_in(text)))
 
 
-def _places_of(positions: Iterable[Position], skipped: int) -> dict[int, Place]:
-    places = {}
-    for at in positions:
-        if (origin := at.origin) is None or not origin.vcid:
-            raise InvalidRequest(
-                "unchanged_since does not name its partition: give a bookmark of a replica, or the "
-                "position that a producer or a message had. To store one, use to_string()"
-            )
-        place = at.seq, at.index + skipped, at.term, origin.vcid, origin.created_tick
-        if not 0 <= min(place) <= max(place) <= _MOST_NUMBER:
-            raise InvalidRequest(f"unchanged_since is no position of a stored message: {at!r}")
-        places[origin.number] = place
-    return places
+def _place_of(at: Position, skipped: int) -> dict[int, Place]:
+    if (origin := at.origin) is None or not origin.vcid:
+        raise InvalidRequest(
+            "unchanged_since does not name its partition: give a bookmark of a replica, or the "
+            "position that a producer or a message had. To store one, use to_string()"
+        )
+    seq, index, term = at.seq, at.index + skipped, at.term
+    # A number that the frame cannot hold would end the stream of all producers.
+    if not 0 <= seq | index | term | origin.vcid | origin.created_tick <= _MOST_NUMBER:
+        raise InvalidRequest(f"unchanged_since is no position of a stored message: {at!r}")
+    return {origin.number: (seq, index, term, origin.vcid, origin.created_tick)}
 
 
 def _keys_of(reads: Reads, settings: StreamSettings) -> list[bytes]:
@@ -148,10 +150,9 @@ def may_precede_growth(
 def columns_of(calls: Sequence[Call], number: int) -> Conditions:
     """Return the conditions of a batch for the partition with this number."""
     firsts, counts, conditions = zip(*calls, strict=True)
-    places, reads, _ = zip(*conditions, strict=True)
-    seqs, indexes, terms, vcids, ticks = zip(
-        *[place_in(own, number) for own in places], strict=True
-    )
+    reads = [own.reads for own in conditions]
+    found = [own.places.get(number) or place_in(own.places, number) for own in conditions]
+    seqs, indexes, terms, vcids, ticks = zip(*found, strict=True)
     return Conditions(
         firsts=firsts, counts=counts, seqs=seqs, indexes=indexes, terms=terms, vcids=vcids,
         created_ticks=ticks, reads=[*chain.from_iterable(filter(None, reads))],

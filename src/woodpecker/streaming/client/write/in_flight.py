@@ -95,9 +95,9 @@ class Draft:
     def add(self, other: Draft) -> None:
         """Merge ``other`` into this draft. The caller has checked ``takes``."""
         if other.conditions:
-            at = len(self.messages)
             self.conditions = self.conditions or []
-            self.conditions += [(at + first, count, own) for first, count, own in other.conditions]
+            for first, count, own in other.conditions:
+                self.conditions.append((len(self.messages) + first, count, own))
         self.messages += other.messages
         self.waiters += other.waiters
         self.size_bytes += other.size_bytes

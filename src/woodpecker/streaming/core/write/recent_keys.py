@@ -88,7 +88,11 @@ class RecentKeys:
 
     def add(self, keys: Sequence[bytes], seq: int) -> None:
         """Note messages outside a transaction, the first of which has this seq."""
-        first = end_at(seq, 1)
+        first = seq << INDEX_BITS | 1
+        # Most calls have one key, and every call of a batch comes here once.
+        if len(keys) == 1 and keys[0] and len(self._new) + 1 < self._least:
+            self._new[self._digest(keys[0])] = self.last = first
+            return
         if not all(keys):
             known_from = max(at for at, key in enumerate(keys) if not key) + 1
             self.follow(first + (known_from - 1) * NEXT_SEQ)

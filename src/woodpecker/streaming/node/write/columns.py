@@ -15,13 +15,13 @@ from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
 from woodpecker.streaming.core.broadcast_origin import ORIGIN
 from woodpecker.streaming.core.queues.dead_letters import allowance, named_channels
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.steps import at_once
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
 from woodpecker.streaming.frames import Batch, Messages
 from woodpecker.streaming.message_columns import (
     MISSING_KEY,
     joined_columns,
     parts_of,
+    pick,
     values_of,
     with_packed,
     with_unpacked,
@@ -69,9 +69,12 @@ def prepare(messages: Messages, settings: StreamSettings) -> Prepared | None:
     return Prepared(with_packed(messages), cost, None, type_, headers, extra_bytes, letters_of)
 
 
-def prepare_now(messages: Messages, settings: StreamSettings) -> Prepared:
-    """Do the work of ``preparing`` without a pause."""
-    return at_once(preparing(messages, settings))
+def part_of(prepared: Prepared, chosen: Sequence[int]) -> Prepared:
+    """Return a valid batch with only the messages that have these ascending indexes."""
+    messages = with_unpacked(pick(prepared.messages, chosen))
+    cost, type_ = size_of(messages) + ENTRY_OVERHEAD_BYTES * len(chosen), batch_type(messages)
+    headers, extra_bytes = headers_of(messages, type_), _extra_bytes(messages)
+    return Prepared(with_packed(messages), cost, None, type_, headers, extra_bytes)
 
 
 def preparing(messages: Messages, settings: StreamSettings) -> Generator[int, None, Prepared]:

@@ -12,10 +12,9 @@ from woodpecker.streaming.core.tables.producers import Result
 from woodpecker.streaming.core.write import conditions as rules
 from woodpecker.streaming.core.write.admission import Admit
 from woodpecker.streaming.core.write.condition_columns import BELOW_LEVEL, Conditions
-from woodpecker.streaming.message_columns import pick
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
-from woodpecker.streaming.node.write.columns import Prepared, prepare_now
+from woodpecker.streaming.node.write.columns import Prepared, part_of
 
 CONDITION_US = 3
 
@@ -62,7 +61,7 @@ def decide(
     if not verdicts:
         return admit, prepared
     kept = rules.kept_messages(conditions, verdicts, len(messages))
-    left = prepare_now(pick(messages, kept), leader.settings) if kept else _NOTHING
+    left = part_of(prepared, kept)
     size_bytes = left.cost_bytes - ENTRY_OVERHEAD_BYTES * len(kept)
     admit = rules.with_verdicts(
         admit, verdicts, count=len(kept), size_bytes=size_bytes, type_=left.type
@@ -78,6 +77,3 @@ def conflict_ack(batch: frames.Batch, result: Result) -> frames.ConflictAck:
         count=result.count, low=result.low, conflicts=numbers, conflict_seqs=seqs,
         conflict_indexes=indexes,
     )  # fmt: skip
-
-
-_NOTHING = Prepared(frames.Messages(payloads=()), 0, None)
