@@ -433,7 +433,10 @@ def _world(name: str, words: Sequence[str], length: int = 3, **more: Any) -> lis
     ]
 
 
-_WITHOUT_VERDICTS = {**rows._AS_TUPLE, producers.Result: lambda row: structs.astuple(row)[:-1]}
+_WITHOUT_VERDICTS: dict[type, Any] = {
+    **rows._AS_TUPLE,
+    producers.Result: lambda row: structs.astuple(row)[:-1],
+}
 
 CONDITIONS = cases.Part(
     name="stream-conditions",
