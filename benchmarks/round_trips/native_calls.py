@@ -65,6 +65,10 @@ class Native:
             lambda n: self.enter(self.channel.replica(len, name=f"r{n}", **uses))
         )
 
+    async def replica_and_producer(self):
+        producer = await self.producer()
+        return await self.enter(self.channel.replica(len)), producer
+
     async def unused(self, stem, **more):
         """Create a subscription for each call, which nobody holds."""
         for n in self.calls:
@@ -255,6 +259,13 @@ plain(
 plain("ChannelReplica.open", lambda it, n: it.enter(it.channel.replica(len)))
 on(Native.replicas, "ChannelReplica.catch_up", lambda it, n, held: held[n].catch_up())
 on(Native.replicas, "ChannelReplica.snapshot", lambda it, n, held: held[n].snapshot())
+on(
+    Native.replica_and_producer,
+    "ChannelReplica.transact",
+    lambda it, n, held: held[0].transact(
+        held[1], [b"%d" % n], lambda: Message(b"a", key=b"%d" % n)
+    ),
+)
 plain("Subscription.open", lambda it, n: it.enter(it.channel.subscribe(f"s{n}")))
 on(Native.subscription, "Subscription.ack", lambda it, n, held: held[0].ack(held[1][n]))
 on(

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
 from woodpecker import blocking
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.facade import Handle, Shown, mirror
@@ -10,6 +13,11 @@ from woodpecker.log.handle import Log
 from woodpecker.streaming.client.replicas import replica
 from woodpecker.streaming.client.replicas.snapshots import Run, run_here
 from woodpecker.streaming.core.values import Position
+
+if TYPE_CHECKING:
+    from woodpecker.blocking.streaming import Producer
+    from woodpecker.streaming.client.replicas.transacting import Writes
+    from woodpecker.streaming.client.write.conditions import Reads
 
 
 def log_and_runner(log: blocking.Log | None) -> tuple[Log | None, Run]:
@@ -57,6 +65,25 @@ class ChannelReplica(Shown, Handle):
     wait_for = mirror(replica.ChannelReplica.wait_for)
     catch_up = mirror(replica.ChannelReplica.catch_up)
     snapshot = mirror(replica.ChannelReplica.snapshot)
+
+    def transact(
+        self,
+        producer: Producer,
+        keys: Reads,
+        function: Callable[[], Writes],
+        *,
+        timeout_s: float | None = None,
+    ) -> list[Position]:
+        """Write what ``function`` returns, unless its keys have changed. Then run it again.
+
+        The function runs in the thread of ``apply``. See ``woodpecker.streaming.ChannelReplica``.
+        """
+        # Another client's producer belongs to another event loop.
+        if getattr(producer, "_portal", None) != self._portal:
+            raise InvalidRequest(f"transact needs a producer of the same client, not {producer!r}")
+        inner = producer._inner  # noqa: SLF001  a class of this package
+        call = self._inner.transact(inner, keys, function, timeout_s=timeout_s)
+        return self._portal.call(call)
 
     def close(self) -> None:
         """Finish an automatic snapshot that has begun, and stop. A second call has no effect."""

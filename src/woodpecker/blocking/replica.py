@@ -7,8 +7,7 @@ import inspect
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from functools import partial
-from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import Any, TypeVar
 
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.base.runtime.threads import Threads
@@ -54,7 +53,7 @@ class FunctionsInThread(StateFunctions):
             await self._thread.run(lambda: None)
             raise
 
-    async def use_file(self, function: Callable[[Any], object], file: IO[bytes] | Path) -> object:
+    async def use_file(self, function: Callable[[Any], object], file: object) -> object:
         try:
             return await self._thread.run(partial(self._use_file, function, file))
         except asyncio.CancelledError:
@@ -62,7 +61,7 @@ class FunctionsInThread(StateFunctions):
             await self._thread.run(lambda: None)
             raise
 
-    def _use_file(self, function: Callable[[Any], object], file: IO[bytes] | Path) -> object:
+    def _use_file(self, function: Callable[[Any], object], file: object) -> object:
         _running.set(self)
         return _call(function, file)
 

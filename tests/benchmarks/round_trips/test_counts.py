@@ -131,6 +131,7 @@ COUNTS = {
     "ChannelReplica.open": (12, 14, 14),
     "ChannelReplica.catch_up": (1, 2, 2),
     "ChannelReplica.snapshot": (10, 16, OTHER_HOLDS),
+    "ChannelReplica.transact": (1, 1, 2),
     "Subscription.catch_up": (3, 6, 7),
     "Subscription.open": (5, 12, 12),
     "Subscription.ack": (0, 0, 0),

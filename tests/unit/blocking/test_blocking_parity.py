@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from contextlib import contextmanager, suppress
+from functools import partial
 
 import pytest
 
@@ -71,7 +72,7 @@ class Awaited:
         found = self._run(lambda: getattr(self._inner, name))
         if not inspect.ismethod(found):
             return found
-        return lambda *args, **kwargs: self._run(lambda: found(*args, **kwargs))
+        return lambda *args, **kwargs: self._run(lambda: found(*map(unwrapped, args), **kwargs))
 
     def __repr__(self):
         return repr(self._inner)
@@ -92,6 +93,10 @@ class Awaited:
 
     def result(self):
         return self._run(lambda: asyncio.wait_for(self._inner, 30))
+
+
+def unwrapped(argument):
+    return argument._inner if isinstance(argument, Awaited) else argument
 
 
 @contextmanager
@@ -207,6 +212,16 @@ def replicate(client, partitions):
         yield replica.wait_for(producer.send(b"row", key=b"7")), replica.catch_up(max_age_s=0)
         yield [message.payload for message in applied], repr(replica)
         yield [position.partition for position in replica.positions], outcome(replica.snapshot)
+        since = {"unchanged_since": replica.bookmark}
+        [position] = replica.transact(producer, ["7"], lambda: wp.Message(b"next", key="7"))
+        yield replica.transact(producer, ["7"], list), [message.payload for message in applied]
+        for late in (partial(producer.send, b"late", key="7"), partial(producer.delete, "7")):
+            with pytest.raises(wp.Conflict) as raised:
+                late(**since)
+            yield raised.value.position == position
+        yield len(
+            producer.send_many([wp.Message(b"", key="7")], unchanged_since=position, reads="all")
+        )
         yield replica.ended_by, replica.snapshot_error, replica.close()
 
 

@@ -96,8 +96,8 @@ class StateFunctions:
             if (result := self.apply(item)) is not None and inspect.isawaitable(result):
                 await self._wait(result)
 
-    async def use_file(self, function: Callable[[Any], object], file: IO[bytes] | Path) -> object:
-        """Call ``save``, ``load``, ``checkpoint`` or ``restore``, and return its result."""
+    async def use_file(self, function: Callable[[Any], object], file: object) -> object:
+        """Call ``save``, ``load``, ``checkpoint``, ``restore`` or the like, and return its result."""
         if self.loads_in_thread and function is self.load and has_threads():
             result = await self._in_thread(function, file)
         else:

@@ -7,4 +7,6 @@
    the partitions by their ticks, which ``streaming/coordinator/growing.py`` has made agree.
 3. Between two lists, ``replica.py`` saves the state. ``snapshots.py`` lists it by the rules of
    ``log/rules/channel_snapshots.py``, and only then moves the subscription and trims.
+
+``transacting.py`` runs a function between two lists, and sends its result as a conditional write.
 """

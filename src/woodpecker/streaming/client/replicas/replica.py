@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from reprlib import repr as brief
 from typing import Self
 
@@ -43,6 +44,9 @@ from woodpecker.streaming.client.replicas.snapshots import (
     run_here,
     snapshot_position,
 )
+from woodpecker.streaming.client.replicas.transacting import Decide, State, Transactor
+from woodpecker.streaming.client.write.conditions import Reads
+from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP
 from woodpecker.streaming.core.bookmarks import bookmark_of, positions_in
 from woodpecker.streaming.core.values import PartitionId, Position
@@ -236,6 +240,53 @@ class ChannelReplica(BaseReplica):
             points = await self._read_points()
             await self._reach({at: point.position for at, point in enumerate(points)}, "catch_up")
         self._fresh_ms = max(self._fresh_ms, began_ms)
+
+    async def transact(
+        self, producer: Producer, keys: Reads, function: Decide, *, timeout_s: float | None = None
+    ) -> list[Position]:
+        """Write what ``function`` returns, unless its keys have changed. Then run it again.
+
+        The function takes no arguments, reads your state, and returns a ``Message``, a list of them,
+        or None. It may run several times, so it must change nothing. No message is applied while it
+        runs. If it raises or returns nothing, that result holds for a state with all messages that
+        were acknowledged before this call. Calls with a common key take turns.
+
+        Args:
+            producer: An open producer of this replica's channel or partition.
+            keys: The keys that the function reads, or ``"all"``. Those that it writes are checked
+                too. All must belong to one partition.
+            timeout_s: How long the call may take. By default, it gives up only if its attempts have
+                conflicted for the client's ``timeout_s``.
+        Returns:
+            The positions of the messages, once they have been applied.
+        Raises:
+            OutcomeUnknown: The messages may have been written, as after a cancellation, or they
+                were written but not applied. Other errors of the write are those of ``send_many``.
+            TimeoutError, Conflict: The time has passed, and nothing was written.
+        """
+        _check_seconds("timeout_s", timeout_s)
+        self._check()
+        self._check_caller("transact")
+        return await self._transactor.run(producer, keys, function, timeout_s)
+
+    @cached_property
+    def _transactor(self) -> Transactor:
+        def version() -> object:
+            return self._reader, self._count
+
+        state = State(self._functions, self._at_rest, version, self.wait_for, self.catch_up)
+        return Transactor(self._runtime, self._layout, state)
+
+    @asynccontextmanager
+    async def _at_rest(self) -> AsyncIterator[str]:
+        while True:
+            async with self._state_lock:
+                self._check()
+                if not self._is_torn:
+                    yield self.bookmark
+                    return
+            # A snapshot has failed to load, and an older one is next.
+            await self._moved.wait()
 
     async def snapshot(self) -> list[Position]:
         """Save the state, and release the messages and snapshots that are no longer needed.

@@ -1,0 +1,215 @@
+"""Runs a user's function on a replica's state, and writes its result if that state still holds."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from reprlib import repr as brief
+from typing import Literal, NamedTuple
+from weakref import WeakValueDictionary
+
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown
+from woodpecker.log.replicas.replica_base import StateFunctions
+from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.messages import Item, Message, Payload, as_bytes, as_items
+from woodpecker.streaming.client.write.conditions import Reads
+from woodpecker.streaming.client.write.partitioned import PartitionedProducer
+from woodpecker.streaming.client.write.producer import Producer
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.condition_columns import MOST_KEYS
+
+Writes = Payload | Message | Iterable[Payload | Message] | None
+Decide = Callable[[], Writes | Awaitable[Writes]]
+_Reads = Sequence[bytes] | Literal["all"]
+
+# A delay is at most this many times as long as the refused write took, and at most this long.
+MOST_DELAY_WRITES, MOST_DELAY_MS = 16, 1_000.0
+LEAST_ATTEMPTS = 20  # before a call gives up, since a single failover can use up its time
+
+
+class State(NamedTuple):
+    """What ``Transactor`` needs of a replica.
+
+    Attributes:
+        at_rest: keeps the state between two lists while it is entered, and gives its bookmark.
+        version: returns something that differs whenever the state may differ.
+    """
+
+    functions: StateFunctions
+    at_rest: Callable[[], AbstractAsyncContextManager[str]]
+    version: Callable[[], object]
+    wait_for: Callable[[Position], Awaitable[None]]
+    catch_up: Callable[[], Awaitable[None]]
+
+
+def messages_in(result: object) -> list[Item]:
+    """Return what a function wants to write. Raises: InvalidRequest: it returned something else."""
+    if result is None:
+        return []
+    if isinstance(result, Message | bytes | bytearray | memoryview):
+        return as_items([result])
+    if isinstance(result, str | dict) or not isinstance(result, Iterable):
+        raise InvalidRequest(
+            f"the function of transact returned {brief(result)}: return a Message, a list of "
+            "them, or None to write nothing"
+        )
+    return as_items(result)
+
+
+def delay_ms(conflicts: int, write_ms: float, chance: float) -> float:
+    """Return the pause after so many conflicts in a row. ``chance`` lies between 0 and 1.
+
+    Every other attempt follows at once. It starts when the winner starts its next one, whereas one
+    at a random time nearly always meets a write in flight. So a busy winner starves nobody.
+    """
+    if conflicts % 2:
+        return 0.0
+    return chance * min(max(write_ms, 1.0) * min(conflicts, MOST_DELAY_WRITES), MOST_DELAY_MS)
+
+
+class _Call:
+    """Knows whether a call that ends now may have written."""
+
+    def __init__(self, producer: Producer, reads: _Reads, function: Decide) -> None:
+        self.producer, self.reads, self.function = producer, reads, function
+        self.is_writing = False
+        self.is_fresh = False  # the state has all that was acknowledged before the call
+        self.written: list[Position] = []
+
+
+class Transactor:
+    """Runs the calls of ``transact`` of one replica."""
+
+    def __init__(self, runtime: Runtime, layout: Layout, state: State) -> None:
+        self._runtime = runtime
+        self._layout = layout
+        self._state = state
+        # A lock lives only as long as a call holds it or waits for it.
+        self._turns: WeakValueDictionary[bytes | None, asyncio.Lock] = WeakValueDictionary()
+
+    async def run(
+        self, producer: Producer, keys: Reads, function: Decide, timeout_s: float | None
+    ) -> list[Position]:
+        """See ``ChannelReplica.transact``."""
+        self._check(producer, function)
+        call, limit = _Call(producer, _reads_of(keys), function), asyncio.timeout(timeout_s)
+        try:
+            async with limit, self._turn(call.reads):
+                await self._repeat(call)
+                if call.written:
+                    await self._state.wait_for(call.written[-1])
+        except Exception as error:
+            # [C1263] Any other error would invite the caller to repeat the write.
+            if call.written:
+                raise OutcomeUnknown(
+                    f"transact has written at position {call.written[0].to_string()}, but the "
+                    f"replica has not applied that ({error!r}). Do not write it again"
+                ) from error
+            if call.is_writing and limit.expired():
+                raise OutcomeUnknown(
+                    f"transact got no answer to its write within timeout_s={timeout_s:g}, so it "
+                    "may have been written. Look for it in the state before you write it again"
+                ) from None
+            raise
+        return call.written
+
+    def _check(self, producer: Producer, function: Decide) -> None:
+        if not callable(function):
+            raise InvalidRequest(f"transact needs a function, not {brief(function)}")
+        if not isinstance(producer, Producer):
+            raise InvalidRequest(f"transact needs an open producer, not {brief(producer)}")
+        # A function that writes nothing would otherwise answer from a state that lacks its keys.
+        own, other = self._layout.first, producer._info  # noqa: SLF001  a class of this package
+        if self._layout.is_whole:
+            fits = (other.topic or other.name) == own.name
+        else:
+            fits = other.vcid == own.vcid and not isinstance(producer, PartitionedProducer)
+        if not fits:
+            raise InvalidRequest(
+                f"{producer!r} may write where the replica of {own.name!r} does not read: open the "
+                "producer and the replica on the same channel, or on the same partition"
+            )
+
+    @asynccontextmanager
+    async def _turn(self, reads: _Reads) -> AsyncIterator[None]:
+        """[C1262] Wait for the earlier callers with one of these keys, who would only conflict."""
+        # All take their locks in the same order, so no two wait for each other.
+        keys: Iterable[bytes | None] = [None] if isinstance(reads, str) else reads
+        async with AsyncExitStack() as held:
+            for key in keys:
+                await held.enter_async_context(self._turns.setdefault(key, asyncio.Lock()))
+            yield
+
+    async def _repeat(self, call: _Call) -> None:
+        clock = self._runtime.monotonic_ms
+        give_up_ms = clock() + self._layout.timeout_s * 1000
+        for conflicts in itertools.count(1):
+            bookmark, messages = await self._decide(call)
+            if not messages:
+                return
+            began_ms, call.is_writing = clock(), True
+            try:
+                call.written = await call.producer.send_many(
+                    messages, unchanged_since=bookmark, reads=call.reads
+                )
+            except Conflict as conflict:
+                call.is_writing, write_ms, position = False, clock() - began_ms, conflict.position
+                if conflicts >= LEAST_ATTEMPTS and clock() >= give_up_ms:
+                    raise Conflict(
+                        f"transact has written nothing, because {conflicts} attempts in a row "
+                        f"conflicted. The last one: {conflict}",
+                        position=position,
+                    ) from None
+            else:
+                return
+            await (self._catch_up(call) if position is None else self._state.wait_for(position))
+            if pause_ms := delay_ms(conflicts, write_ms, self._runtime.random()):
+                await self._runtime.sleep_ms(pause_ms)
+
+    async def _decide(self, call: _Call) -> tuple[str, list[Item]]:
+        """Return a bookmark and what the function wants to write there, or raise its error."""
+        state = self._state
+        while True:
+            messages: list[Item] = []
+            error: Exception | None = None
+            # [C1260] The bookmark is that of the very state which the function sees.
+            async with state.at_rest() as bookmark:
+                version = state.version()
+                try:
+                    messages = messages_in(await state.functions.use_file(_run, call.function))
+                except Exception as raised:  # noqa: BLE001  raised below, once it is proven
+                    error = raised
+            # [C1261] No leader will check the reads of a function that writes nothing.
+            if not (messages or call.is_fresh):
+                await self._catch_up(call)
+                if state.version() != version:
+                    continue
+            if error is not None:
+                raise error
+            return bookmark, messages
+
+    async def _catch_up(self, call: _Call) -> None:
+        await self._state.catch_up()
+        call.is_fresh = True
+
+
+def _run(function: Decide) -> object:
+    result = function()
+    # A generator reads the state only when it is iterated.
+    return list(result) if isinstance(result, Iterator) else result
+
+
+def _reads_of(keys: Reads) -> _Reads:
+    if isinstance(keys, str) and keys == "all":
+        return "all"
+    if isinstance(keys, str | bytes | bytearray) or not isinstance(keys, Iterable):
+        raise InvalidRequest(
+            f'keys={brief(keys)}: give a list of the keys that the function reads, or "all"'
+        )
+    given = [as_bytes(key, "a key") for key in itertools.islice(keys, MOST_KEYS + 1)]
+    if len(given) > MOST_KEYS:
+        raise InvalidRequest(f'transact takes at most {MOST_KEYS} keys: use "all" instead')
+    return sorted(set(given))
