@@ -1,4 +1,4 @@
-"""``woodpecker channel create|list|describe|alter|delete``."""
+"""``woodpecker channel create|list|describe|bookmark|alter|delete``."""
 
 from __future__ import annotations
 
@@ -124,6 +124,7 @@ def add_to(app: typer.Typer) -> typer.Typer:
     group.command("create")(create)
     group.command("list")(list_channels)
     group.command("describe")(describe)
+    group.command("bookmark")(bookmark)
     group.command("alter")(alter)
     group.command("delete")(delete)
     app.add_typer(group, name="channel")
@@ -269,6 +270,31 @@ def _print_list(channels: list[dict[str, Any]]) -> None:
         fields.append("mode")
     head = ["number" if field == "vcid" else field for field in fields]
     print_table(head, [[channel[field] or "" for field in fields] for channel in channels])
+
+
+def bookmark(ctx: typer.Context, name: ChannelName) -> None:
+    """Print a bookmark for the current end of a channel.
+
+    Take it before you read, and pass it to `produce --unchanged-since`.
+    """
+    session: Session = ctx.obj
+
+    async def work(client: StreamingClient) -> str:
+        from woodpecker.base.runtime.waves import in_waves
+        from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE
+        from woodpecker.streaming.core.bookmarks import bookmark_of
+
+        channel = await client.open_channel(name)
+        parts = [channel.partition(number) for number in range(channel.partitions)]
+        # A reader would not get what lies behind an open Kafka transaction.
+        ends = in_waves(lambda part: part.read_point(stable=True), parts, REFRESHES_AT_ONCE)
+        return bookmark_of(await ends)
+
+    found = with_streaming(session, work)
+    if session.is_json:
+        print_json({"name": name, "bookmark": found})
+    else:
+        print(found)
 
 
 def describe(ctx: typer.Context, name: ChannelName) -> None:

@@ -63,6 +63,27 @@ ProducerName = Annotated[
         help="The name of the producer. An earlier producer with this name is fenced.",
     ),
 ]
+UnchangedSince = Annotated[
+    str | None,
+    typer.Option(
+        metavar="BOOKMARK",
+        help="Send the whole input at once, and only if none of its keys was written since this "
+        "bookmark of `channel bookmark`, or this position of an earlier `produce`. Otherwise the "
+        "exit code is 6.",
+    ),
+]
+Reads = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="K", help="With --unchanged-since, this key must be unchanged too. Can be repeated."
+    ),
+]
+ReadsAll = Annotated[
+    bool,
+    typer.Option(
+        "--reads-all", help="With --unchanged-since, the whole partition must be unchanged."
+    ),
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -86,13 +107,16 @@ def produce(
     transaction: InTransaction = False,
     producer: ProducerName = None,
     delete: Delete = False,
+    unchanged_since: UnchangedSince = None,
+    reads: Reads = None,
+    reads_all: ReadsAll = False,
 ) -> None:
     """Send the lines of a file or of stdin to a channel.
 
     The command prints the number of messages once all of them are durable. With --output json, it
     also prints the first and the last position.
     """
-    from woodpecker.cli.channel.sender import ProduceOptions, send_input
+    from woodpecker.cli.channel.sender import ProduceOptions, condition_of, send_input
 
     session: Session = ctx.obj
     session.writable()
@@ -111,6 +135,9 @@ def produce(
         transaction=transaction,
         producer=producer,
         delete=delete,
+        condition=condition_of(
+            unchanged_since, reads or [], reads_all=reads_all, transaction=transaction
+        ),
     )
 
     async def work(client: StreamingClient) -> Produced:

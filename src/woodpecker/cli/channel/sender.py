@@ -6,7 +6,9 @@ import asyncio
 import sys
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
+from reprlib import repr as brief
+from typing import Literal
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.cli.channel.records import key_in, message_from_json
@@ -16,7 +18,7 @@ from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.common.formats import MessageFormat
 from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.sources import Source
-from woodpecker.errors import Overloaded, WoodpeckerError
+from woodpecker.errors import InvalidRequest, Overloaded, WoodpeckerError
 from woodpecker.log.entry import Entry
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
@@ -27,6 +29,44 @@ from woodpecker.streaming.core.write.producer_names import name_of
 CHUNK_BYTES = 256 << 10
 LARGE_BYTES = 1 << 20  # above it a message is waited for by itself
 BATCH_BYTES = 8 << 20  # of one call within a transaction
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """The arguments that make ``send_many`` conditional."""
+
+    unchanged_since: str | Position
+    reads: Sequence[bytes] | Literal["all"]
+
+
+def condition_of(
+    text: str | None, reads: Sequence[str], *, reads_all: bool, transaction: bool
+) -> Condition | None:
+    """Return the condition that the options ask for, if any. Raises: InvalidRequest."""
+    if text is None:
+        if reads or reads_all:
+            raise InvalidRequest(f"--reads{'-all' * reads_all} needs --unchanged-since")
+        return None
+    if transaction:
+        raise InvalidRequest("--unchanged-since sends all or nothing: leave out --transaction")
+    if reads and reads_all:
+        raise InvalidRequest("--reads-all covers every key: leave out --reads")
+    keys = [key.encode(errors="surrogateescape") for key in reads]
+    return Condition(_place_in(text), "all" if reads_all else keys)
+
+
+def _place_in(text: str) -> str | Position:
+    from woodpecker.streaming.core.bookmarks import read_bookmark
+
+    with suppress(InvalidRequest):
+        read_bookmark(text)
+        return text
+    with suppress(InvalidRequest):
+        return Position.from_string(text)
+    raise InvalidRequest(
+        f"--unchanged-since {brief(text)} is no bookmark or position, or is damaged: give what "
+        '`woodpecker channel bookmark` printed, or the "position" of `produce --output json`'
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +82,7 @@ class ProduceOptions:
     transaction: bool
     producer: str | None
     delete: bool = False  # each line is a key that gets a tombstone
+    condition: Condition | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +92,7 @@ class InputPosition:
     seq: int
     index: int
     tick: int
+    position: str  # as ``Position.to_string`` returns it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +123,9 @@ async def send_input(client: StreamingClient, request: ProduceOptions) -> Produc
         if request.transaction:
             return await in_transaction(producer, feed, request)
         sender = _Sender(producer, channel.partitions)
+        if request.condition is not None:
+            await sender.put_if(request.condition, await _batch(client, feed, request))
+            return sender.durable()
         try:
             async for messages in _messages(feed, request):
                 await sender.put(messages)
@@ -115,6 +160,18 @@ class _Sender:
                 await self._submit(message)
         while self._in_flight and self._in_flight[0].done():
             self._note(self._in_flight.popleft().result())
+
+    async def put_if(self, condition: Condition, messages: Sequence[Message]) -> None:
+        """Send them as one batch, and wait for it. Raises: Conflict."""
+        try:
+            positions = await self._producer.send_many(
+                messages, unchanged_since=condition.unchanged_since, reads=condition.reads
+            )
+        except asyncio.CancelledError:
+            print("woodpecker: stopped; all messages are written, or none", file=sys.stderr)
+            raise
+        for position in positions:
+            self._note(position)
 
     async def finish(self) -> Produced:
         """Wait for all."""
@@ -155,6 +212,25 @@ class _Sender:
         self._count += 1
         self._first = self._first or position
         self._last = position
+
+
+async def _batch(
+    client: StreamingClient, feed: Feed | None, request: ProduceOptions
+) -> list[Message]:
+    """Read the whole input, but stop as soon as it cannot fit into one batch."""
+    settings, batch, size_bytes = client.environment.settings, list[Message](), 0
+    async for messages in _messages(feed, request):
+        batch += messages
+        size_bytes += sum(len(message.payload) for message in messages)
+        if size_bytes > settings.batch_max_bytes or len(batch) > settings.batch_max_messages:
+            raise InvalidRequest(
+                f"--unchanged-since sends one batch of at most {settings.batch_max_messages} "
+                f"messages and {settings.batch_max_bytes} bytes, and the input is larger. Nothing "
+                "was sent: divide it by key"
+            )
+    if not batch:
+        raise InvalidRequest("the input is empty, so --unchanged-since has nothing to check")
+    return batch
 
 
 async def in_transaction(
@@ -247,7 +323,9 @@ def _message(found: Document, request: ProduceOptions, warned: set[str]) -> Mess
 def _input_position(position: Position | None) -> InputPosition | None:
     if position is None:
         return None
-    return InputPosition(seq=position.seq, index=position.index, tick=position.tick)
+    return InputPosition(
+        seq=position.seq, index=position.index, tick=position.tick, position=position.to_string()
+    )
 
 
 def _so_far(done: Produced) -> str:
