@@ -25,7 +25,7 @@ import pytest
 from tests.seeds import ROOT, VARIABLE, first_seed
 
 STATE = ".cache/hunt"
-KINDS = ("any", "stream", "kafka", "queue")
+KINDS = ("any", "stream", "kafka", "queue", "accounts")
 ROUND_S = 1_200  # a longer hunt has several rounds
 SHORTEST_ROUND_S = 30  # in less time, the programs of a round would hardly get to start
 SEEDS_PER_ROUND = 1_000_000

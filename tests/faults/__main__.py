@@ -18,6 +18,7 @@ MODULES = [
     "tests.faults.splits",
     "tests.faults.joins",
     "tests.faults.bank",
+    "tests.faults.accounts",
     "tests.faults.growth",
     "tests.faults.power.scenarios",
     "tests.faults.power.failing_disks",

@@ -149,13 +149,13 @@ async def _begins_after(partition, position):
 )
 async def bank(run, mode, strikes, mutant):
     """Follow a sharded bank with two replicas through kills, a split, more shards and a restore."""
-    cluster = Cluster(run, await _store(run, mode), journal=mode == "quorum", settings=SETTINGS)
+    cluster = Cluster(run, await new_store(run, mode), journal=mode == "quorum", settings=SETTINGS)
     first, *_ = [cluster.add() for _ in range(3)]
     bank = Bank(run, cluster, mutant)
     # The channel is created while there is one member, so that its shards share a log.
     await first.start()
     await bank.create()
-    await _start(cluster, mode)
+    await start_in_mode(cluster, mode)
     await bank.open()
     changes = [_split, _add_partitions, _restore]
     # The added partitions of a long run also meet a restored channel.
@@ -174,7 +174,7 @@ async def bank(run, mode, strikes, mutant):
     await cluster.command("log", "verify", SNAPSHOTS)
 
 
-async def _store(run, mode):
+async def new_store(run, mode):
     if mode == "quorum":
         return str(run.directory / ORIGINAL)
     minio = MinioServer(run.directory / "minio", host=TIED)
@@ -184,7 +184,7 @@ async def _store(run, mode):
     return minio.url(prefix=ORIGINAL)
 
 
-async def _start(cluster, mode):
+async def start_in_mode(cluster, mode):
     """A bucket has mode object by itself. A new or restored store must be told to use journals."""
     await cluster.start(mode=mode if mode == "quorum" else "")
 
@@ -210,10 +210,10 @@ async def _split(bank, mode):
         await bank.cluster.command("cluster", "rebalance")
     after = await bank.logs()
     bank.run.check(len(before) == 1 < len(after), f"{before} is split, which gives {after}")
-    await _check_mode(bank, mode)
+    await check_mode(bank, mode)
 
 
-async def _check_mode(bank, mode):
+async def check_mode(bank, mode):
     async with wp.connect(bank.cluster.store, background=False) as store:
         for log in await bank.logs():
             found = (await store.environment.catalog.read(f"stream.{log}")).options.mode
@@ -244,14 +244,14 @@ async def _restore(bank, mode):
         for member in cluster.members:
             shutil.rmtree(member.data_dir / "disk", ignore_errors=True)
         await cluster.command("restore", backup)
-        await _start(cluster, mode)
+        await start_in_mode(cluster, mode)
         before = len(bank.history.rows("acknowledged"))
         bank.writers.spawn()
         restarted.spawn()
         await run.until(lambda: bank.history.rows("acknowledged")[before:], "the writers resume")
         await _end_overlooked(bank, overlooked)
         overlooked.spawn()
-    await _check_mode(bank, mode)
+    await check_mode(bank, mode)
 
 
 async def _end_overlooked(bank, replica):

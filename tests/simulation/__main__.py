@@ -6,8 +6,9 @@ It runs about 400 seeds, and adds more until every kind of fault has occurred. B
 - ``stream``: the streaming service
 - ``kafka``: transactions, compaction, retention and the archive, through Kafka's protocol
 - ``queue``: work queues, with native workers and share consumers
+- ``accounts``: conditional writes, with added partitions and restores
 
-In these three kinds, seeds that end in 0, 2, 5 or 7 also split logs (in ``stream``, only those
+In these four kinds, seeds that end in 0, 2, 5 or 7 also split logs (in ``stream``, only those
 without a theme), and some of their clients behave like releases that know nothing of splits. Two of
 every twenty seeds of the kind ``kafka`` give some topics mode ``quorum``, and also kill journals.
 Another one breaks a link or the way to the store for a minute, and checks who steps aside
@@ -36,7 +37,7 @@ from tests.kit.sim.mutants import all_mutants
 from tests.seeds import first_seed
 from tests.simulation.mutant_kit import OUT_OF_REACH, find_mutant, kind_of, likeliest_first
 
-SEEDS = {"any": 240, "stream": 80, "kafka": 60, "queue": 24}
+SEEDS = {"any": 240, "stream": 80, "kafka": 60, "queue": 24, "accounts": 12}
 # A kind that has not met every fault and action by then gets more seeds, up to this many. If
 # that happens often, give the rare fault a theme.
 MOST_SEEDS = 2 * campaign.LONG_ENOUGH

@@ -6,6 +6,7 @@ import functools
 from collections.abc import Iterable
 from unittest.mock import patch
 
+from tests.kit.accounts import run as accounts
 from tests.kit.kafka_sim import plan as kafka_plan
 from tests.kit.queue_sim import plan as queue_plan
 from tests.kit.sim import campaign, plan
@@ -78,6 +79,7 @@ DRAWS = {
     plan.STREAM: stream_plan.draw,
     plan.KAFKA: kafka_plan.draw,
     plan.QUEUE: queue_plan.draw,
+    plan.ACCOUNTS: accounts.draw,
 }
 
 

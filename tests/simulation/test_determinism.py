@@ -52,7 +52,8 @@ def test_seeds_differ() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "seed"), first_in_ci(2, [("stream", 0), ("stream", 2), ("kafka", 2), ("queue", 2)])
+    ("kind", "seed"),
+    first_in_ci(2, [("stream", 0), ("stream", 2), ("kafka", 2), ("queue", 2), ("accounts", 0)]),
 )
 def test_the_same_seed_of_a_service_is_the_same_run(kind: str, seed: int) -> None:
     first: list[str] = []

@@ -25,9 +25,9 @@ def run(
     kind: Annotated[
         str,
         typer.Option(
-            metavar="any|object|quorum|stream|kafka|queue",
-            help="What to simulate: logs in one mode, the streaming service, Kafka applications "
-            "or work queues.",
+            metavar="any|object|quorum|stream|kafka|queue|accounts",
+            help="What to simulate: logs in one mode, the streaming service, Kafka applications, "
+            "work queues or conditional writes.",
         ),
     ] = "any",
     mutant: Annotated[
@@ -46,7 +46,7 @@ def run(
 
     The exit code is 1 if a guarantee was violated, or if some kind of fault never occurred.
     """
-    kinds = ("any", *plan.KINDS, plan.STREAM, plan.KAFKA, plan.QUEUE)
+    kinds = ("any", *plan.KINDS, plan.STREAM, plan.KAFKA, plan.QUEUE, plan.ACCOUNTS)
     if kind not in kinds:
         raise typer.BadParameter(f"--kind {kind!r}: choose one of {', '.join(kinds)}")
     if mutant and mutant not in all_mutants():

@@ -17,7 +17,7 @@ from functools import partial
 from tests.kit.kafka_sim.plan import STRIKES as KAFKA_STRIKES
 from tests.kit.kafka_sim.rewrites import KILLS as KILLS_OF_REWRITES
 from tests.kit.sim.mutants import planted
-from tests.kit.sim.plan import KAFKA, NODE_STRIKES, QUEUE, STREAM
+from tests.kit.sim.plan import ACCOUNTS, KAFKA, NODE_STRIKES, QUEUE, STREAM
 from tests.kit.sim.result import Result
 from tests.kit.sim.run import run_seed
 from tests.kit.stream_sim.plan import STRIKES as STREAM_STRIKES
@@ -118,6 +118,17 @@ QUEUE_ACTIONS = (  # the same, of work queues
     "NativeWorker: die",
 )
 
+ACCOUNTS_STRIKES = (Fault.KILLED_AT_REQUEST, Fault.STOPPED_LONG)
+ACCOUNTS_ACTIONS = (  # the same, of conditional writes
+    "takeovers",
+    "transfer: read only",
+    "claim: read only",
+    "written after a conflict",
+    "log split off",
+    "partitions added",
+    "replica ahead of a restore",
+)
+
 
 @dataclass(slots=True, kw_only=True)
 class Campaign:
@@ -161,6 +172,8 @@ class Campaign:
             faults, actions = KAFKA_STRIKES, KAFKA_ACTIONS
         elif self.kind == QUEUE:
             faults, actions = KAFKA_STRIKES, QUEUE_ACTIONS
+        elif self.kind == ACCOUNTS:
+            faults, actions = ACCOUNTS_STRIKES, ACCOUNTS_ACTIONS
         elif self.kind == "object":
             faults = [fault for fault in faults if fault not in NODE_STRIKES]
         missing = [fault for fault in faults if not self.injected[fault]]

@@ -32,6 +32,7 @@ HOMES = (
     "stream_sim.mutants",
     "kafka_sim.mutants",
     "queue_sim.mutants",
+    "accounts.mutants",
 )
 
 

@@ -40,6 +40,7 @@ KINDS = ("object", "quorum")
 STREAM = "stream"  # a streaming service: testing/internal/stream_sim
 KAFKA = "kafka"  # Kafka applications on it, with the archive: testing/internal/kafka_sim
 QUEUE = "queue"  # work queues on top of that: testing/internal/queue_sim
+ACCOUNTS = "accounts"  # conditional writes on a streaming service: tests/kit/accounts
 
 
 @dataclass(slots=True, kw_only=True)

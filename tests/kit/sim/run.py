@@ -16,7 +16,7 @@ from tests.kit.sim.judge import Judge
 from tests.kit.sim.nemesis import AMBUSHED, JUMP_US, Nemesis
 from tests.kit.sim.network import Conditions
 from tests.kit.sim.node_nemesis import NodeNemesis
-from tests.kit.sim.plan import KAFKA, QUEUE, STREAM, Plan, draw
+from tests.kit.sim.plan import ACCOUNTS, KAFKA, QUEUE, STREAM, Plan, draw
 from tests.kit.sim.readers import CarerRole, FollowerRole
 from tests.kit.sim.result import Result, complaint_text
 from tests.kit.sim.stage import Role, Stage
@@ -54,6 +54,10 @@ def run_seed(
         from tests.kit.queue_sim.run import run_queue_seed
 
         return run_queue_seed(seed, write=write)
+    if kind == ACCOUNTS:
+        from tests.kit.accounts.run import run_accounts_seed
+
+        return run_accounts_seed(seed, write=write)
     began_s = time.process_time()
     plan = draw(seed, kind)
     result = Result(seed=seed)
