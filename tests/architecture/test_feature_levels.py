@@ -9,7 +9,7 @@ from tests.architecture.source import modules
 
 from woodpecker.streaming.core import features
 
-MOST_TESTS = 26
+MOST_TESTS = 28
 LEVELS = {name: value for name, value in vars(features).items() if name.isupper()}
 RANGE = {"FIRST", "OLDEST_SERVED", "LEVEL"}
 # These read or migrate stored data, in the way that its own level requires.

@@ -437,6 +437,7 @@ class PchannelStatus:
     slowed_by_disk: bool = False  # they wait for free space instead
     disk: DiskStatus | None = None  # None in a bucket, and from older versions
     holders: Sequence[RetentionHolder] = ()  # the few that hold back the most
+    unadopted: int = 0  # the subscriptions that still hold messages for replicas of 0.6.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,6 +22,7 @@ from woodpecker.streaming.requests import parts as part_requests
 from woodpecker.streaming.requests import replicas as replica_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
+from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 
 Out_contra = TypeVar("Out_contra", contravariant=True)
@@ -271,4 +272,5 @@ ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     replica_requests.ReportReplicas,
     replica_requests.DescribeReplicas,
     replica_requests.DeleteReplica,
+    AdoptSnapshots,
 )

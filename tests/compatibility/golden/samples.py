@@ -511,6 +511,11 @@ BINARY = [
         value=asdict(replica_requests.HEAD),
     ),
     Golden(
+        file="stream-hold-checkpoint.v8",
+        make=lambda: encode_checkpoint(hold_samples.folded()),
+        value=hold_samples.folded(),
+    ),
+    Golden(
         file="stream-hold-columns.v1",
         make=lambda: stream_samples.encode_columns(hold_samples.COLUMNS),
         value=hold_samples.COLUMNS,
@@ -788,6 +793,11 @@ JSON = [
     ),
     Golden(file="guest.v1.json", make=lambda: records.encode_guest(GUEST), value=GUEST),
     # These two are new in 0.6.0, and commit 8e9ce4ba wrote them.
+    Golden(
+        file="channelsnapshots.v2.json",
+        make=lambda: records.encode_fenced_listing(LISTING),
+        value=LISTING,
+    ),
     Golden(
         file="channelsnapshots.v1.json", make=lambda: records.encode_listing(LISTING), value=LISTING
     ),

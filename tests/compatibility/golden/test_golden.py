@@ -68,6 +68,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "snapshots.v1.json": records.decode_snapshots,
     "guest.v1.json": records.decode_guest,
     "channelsnapshots.v1.json": records.decode_listing,
+    "channelsnapshots.v2.json": records.decode_any_listing,
     # Places are equal if their seqs and indexes are, but every field counts here.
     "snapshothead.v1.json": lambda data: asdict(records.decode_snapshot_head(data)),
     "stream-replica.v1.json": decode_replica,

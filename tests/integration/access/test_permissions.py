@@ -49,6 +49,7 @@ from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import replicas as replica_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
+from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.requests.modes import CheckMode
@@ -165,6 +166,14 @@ def scope_subscription(service):
 async def commit_cursor(service):
     state = await call(service, "member", open_cursor(service))
     fields = {"cursor": "c", "generation": state.generation, "done": state.done}
+    return of_channel(requests.CommitCursor, **fields)(service)
+
+
+async def commit_for_old_replica(service):
+    name, start = "replica.state@elsewhere", Start(form=StartForm.EARLIEST)
+    creation = of_channel(requests.OpenCursor, cursor=name, start=start, attach=False, create=True)
+    state = await call(service, "member", creation(service))
+    fields = {"cursor": name, "generation": state.generation, "done": state.done}
     return of_channel(requests.CommitCursor, **fields)(service)
 
 
@@ -327,6 +336,7 @@ async def get_part(service):
 
 REPLICA = {"replica": replica_requests.ReplicaRef(channel=TOPIC, name="state")}
 SAVE = {**REPLICA, "number": 9, "token": "0" * 32}
+OLD_LIST = {**REPLICA, "old_name": "state", "log": "elsewhere"}
 NEW_QUEUE = {"ack_wait_ms": 1000, "max_deliveries": 0, "is_committed": True}
 LIFE = {"pchannel": "p0", "term": 1, "incarnation": "none", "epoch": 1}
 TRANSACTION = {"pchannel": "p0", "producer": "p", "epoch": 0, "txn_number": 0}
@@ -383,6 +393,10 @@ GRPC = {
     "DeleteReplica": (MANAGE, unary(delete_replica)),
     "PutPart": (MANAGE, unary(put_part)),
     "GetPart": (READ, unary(get_part)),
+    "AdoptSnapshots": (READ, fixed(AdoptSnapshots(**OLD_LIST))),
+    "AdoptSnapshots with heads": (MANAGE, fixed(AdoptSnapshots(**OLD_LIST, has_heads=True))),
+    # This takes both `read` and `manage`.
+    "CommitCursor of an old replica": (NO_USER, unary(commit_for_old_replica)),
     "MeasureBacklog": (NO_USER, unary(of_channel(replica_requests.MeasureBacklog))),
     "CheckBroadcast": (ANY_USER, fixed(CheckBroadcast(id=1))),
     "GetBroadcast": (WRITE, get_broadcast),

@@ -20,6 +20,7 @@ from woodpecker.streaming.core.replicas.records import (
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests import Done, Request
 from woodpecker.streaming.requests import replicas as asked
+from woodpecker.streaming.requests.adoption import AdoptionStep, AdoptSnapshots
 from woodpecker.streaming.requests.parts import GetPart, PartData, PartStored, PutPart
 
 _ID, _TOKEN = "a" * 32, "b" * 32
@@ -109,6 +110,13 @@ SAMPLES: tuple[tuple[Request[Any], object], ...] = (
         asked.ReplicaInfos(replicas=[_INFO], continues_after="rows"),
     ),
     (asked.DeleteReplica(replica=_REF, force=True), asked.ReplicaDeleted(left=[_FOLDER])),
+    (
+        AdoptSnapshots(
+            replica=_REF, old_name="search", log="saved", log_id=_ID, store="s3://other",
+            is_open=True, has_heads=True, heads=[HEAD],
+        ),
+        AdoptionStep(needs_heads=True, needs_fence=True),
+    ),
     (
         asked.MeasureBacklog(pchannel="p0", vcid=5, positions=[Position(9, 1, 1_000, 7, 2)]),
         asked.Backlogs(backlogs=[asked.Backlog(messages=3, age_ms=20)]),

@@ -376,6 +376,17 @@ def decode_listing(data: Buffer, *, where: str = "snapshots") -> Listing:
     return _decode("channelsnapshots", data, _LISTING, MAX_CURSOR_DATA_BYTES, where)
 
 
+def encode_fenced_listing(value: Listing) -> bytes:
+    """Encode a list in a format that ``decode_listing`` refuses, also that of 0.6.0 [C1150]."""
+    plain = msgspec.to_builtins(value)
+    return encode("channelsnapshots", plain, MAX_CURSOR_DATA_BYTES, format_number=2)
+
+
+def decode_any_listing(data: Buffer, *, where: str = "snapshots") -> Listing:
+    """Do the same as ``decode_listing``, but accept a fenced list too."""
+    return decode("channelsnapshots", data, _LISTING, MAX_CURSOR_DATA_BYTES, where, newest=2)
+
+
 def encode_snapshot_head(value: Head) -> bytes:
     """Encode the head of a snapshot of a channel's replica. Raises: nothing."""
     return encode("snapshothead", msgspec.to_builtins(value), MAX_PAGE_BYTES)

@@ -14,11 +14,13 @@ from woodpecker.log.formats import records
 from woodpecker.log.metadata.cursors import StoredCursor
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.replicas import snapshot_leftovers
+from woodpecker.log.replicas.guests import note_guest
 from woodpecker.log.replicas.local_files import SnapshotFile
 from woodpecker.log.replicas.snapshot_checks import ADVICE, SnapshotId, older_listings, read_parts
 from woodpecker.log.replicas.snapshots import upload
 from woodpecker.log.rules import channel_snapshots, snapshots
 from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, SnapshotPosition
+from woodpecker.log.rules.guests import Guest
 from woodpecker.log.rules.service_logs import check_free
 from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.staleness import StaleMetadata
@@ -39,9 +41,10 @@ def _id_of(owner: Owner, snapshot: StoredSnapshot) -> ChannelSnapshotId:
     return ChannelSnapshotId(replica=owner.replica, seq=snapshot.seq, channel=owner.channel)
 
 
-def listings_in(cursors: Iterable[StoredCursor]) -> list[Listing]:
-    """Return the lists that some of a log's cursors hold."""
-    return older_listings((x.name, x.cursor.data) for x in cursors if x.cursor is not None)
+def listings_in(cursors: Iterable[StoredCursor], *, fenced: bool = False) -> list[Listing]:
+    """Return the lists that some of a log's cursors hold, and on request the ``fenced`` ones too."""
+    named = ((x.name, x.cursor.data) for x in cursors if x.cursor is not None)
+    return older_listings(named, fenced=fenced)
 
 
 class SnapshotLog:
@@ -56,6 +59,36 @@ class SnapshotLog:
     async def listings(self) -> list[Listing]:
         """Read the lists of all replicas."""
         return listings_in(await ordinary_cursors(self.env, self._log_id))
+
+    async def all_listings(self) -> dict[Listing, bool]:
+        """Read the lists including the fenced ones, each with whether it is fenced."""
+        cursors = await ordinary_cursors(self.env, self._log_id)
+        unfenced = set(listings_in(cursors))
+        return {found: found not in unfenced for found in listings_in(cursors, fenced=True)}
+
+    async def fence(self, listing: Listing) -> None:
+        """Keep 0.6.0 from using a list any more [C1150], and protect its objects as a guest's."""
+        owner = listing.owner
+        if listing.kept:
+            prefix = snapshots.prefix_of(owner.name)
+            guest = Guest(
+                replica=owner.replica, channel=owner.channel, log=self.name, prefix=prefix
+            )
+            manifest = await self.env.catalog.read(self.name, log_id=self._log_id)
+            await note_guest(self.env, manifest, guest)
+
+        def decide(found: records.Cursor | None) -> records.Cursor | None:
+            if found is None or (now := records.decode_any_listing(found.data)).owner != owner:
+                return None
+            data = records.encode_fenced_listing(now)
+            return None if data == found.data else replace(found, data=data)
+
+        await cursors_of(self.env).change(self._log_id, _cursor_of(owner), decide)
+
+    async def sizes(self, owner: Owner) -> dict[str, int]:
+        """Return the size of each of a replica's objects by its name."""
+        found = await self._objects.list(snapshots.prefix_of(owner.name))
+        return {obj.name: obj.size for obj in found}
 
     async def kept(self, owner: Owner) -> Kept:
         """Read one list. Raises: InvalidRequest if it is that of an earlier channel of this name."""

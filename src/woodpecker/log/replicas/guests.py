@@ -68,6 +68,9 @@ async def owner_of(env: Environment, log: str, cursor: str, data: bytes) -> Owne
     with suppress(Corrupt, InvalidRequest):
         listing = records.decode_listing(data)  # as 0.6.0 wrote it
         return Owner(str(listing.owner), prefix, removal if listing.kept else "")
+    with suppress(Corrupt, InvalidRequest):
+        records.decode_any_listing(data)
+        return None  # it is fenced, and its objects belong to a guest
     return Owner(f"replica {name!r}", prefix, removal, is_of_channel=False)
 
 

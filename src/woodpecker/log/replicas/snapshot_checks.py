@@ -152,14 +152,14 @@ def _of_guests(cursors: Iterable[Cursor]) -> list[SnapshotInfo]:
     ]
 
 
-def older_listings(cursors: Iterable[tuple[str, bytes]]) -> list[Listing]:
+def older_listings(cursors: Iterable[tuple[str, bytes]], *, fenced: bool = False) -> list[Listing]:
     """Return the lists of channels' snapshots that 0.6.0 wrote, given the data of a log's cursors."""
-    found = []
+    found, decode = [], records.decode_any_listing if fenced else records.decode_listing
     for name, data in cursors:
         if name.startswith(snapshots.CURSOR_PREFIX):
             # Other data belongs to the log's own replicas, or to a newer version.
             with suppress(Corrupt, InvalidRequest):
-                found.append(records.decode_listing(data))
+                found.append(decode(data))
     return found
 
 

@@ -14,6 +14,7 @@ from woodpecker.streaming.auth.channel_quotas import Ask
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.requests import replicas
+from woodpecker.streaming.requests.adoption import AdoptSnapshots
 
 Check = Callable[[Action, str], Awaitable[None]]
 """Raises Refused unless the caller may do something to a channel or a partition."""
@@ -27,7 +28,7 @@ _MANAGING = (
     | replicas.AbortSave
     | replicas.DeleteReplica
 )
-OfOneReplica = _READING | _MANAGING
+OfOneReplica = _READING | _MANAGING | AdoptSnapshots
 AboutReplicas = OfOneReplica | replicas.ReportReplicas | replicas.DescribeReplicas
 
 
@@ -45,6 +46,8 @@ async def ask_about_replicas(
     if isinstance(request, replicas.DescribeReplicas):
         return await _describe(authorizer, request, ask, check)
     channel, is_reading = request.replica.channel, isinstance(request, _READING)
+    # Without heads, the service adopts only what it would adopt by itself.
+    is_reading |= isinstance(request, AdoptSnapshots) and not request.has_heads
     await check(Action.READ if is_reading else Action.MANAGE_REPLICAS, channel)
     if isinstance(request, replicas.BeginSave):
         # Its reply has the base's root, which may hold a whole state.

@@ -198,6 +198,10 @@ class Membership:
             is_stopping=node.is_stopping,
         )
 
+    def all_statuses(self) -> list[PchannelStatus]:
+        """Return the newest statuses of all nodes."""
+        return [status for found in self._statuses.values() for status in found.values()]
+
     def statuses(self, node: str) -> dict[str, PchannelStatus]:
         """What a node last said of its pchannels; not to be changed."""
         return self._statuses.get(node, {})

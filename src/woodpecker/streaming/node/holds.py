@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from woodpecker.log.rules.channel_snapshots import logs_in
 from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.core.archive.expiry import queued_from
 from woodpecker.streaming.core.features import REPLICAS
@@ -150,3 +151,14 @@ async def _verdict(leader: PchannelLeader, vcid: int, state: StatePosition) -> P
         text = f"compaction has removed tombstones of {name!r} that it lacks"
         return PositionVerdict(fit=Fit.LACKS_TOMBSTONE, message=text)
     return PositionVerdict(fit=Fit.CONTINUES)
+
+
+async def protects_old_subscriptions(leader: PchannelLeader) -> bool:
+    """Whether the subscriptions of 0.6.0's replicas only wait for their adoption [C1151]."""
+    return await leader.has_level(REPLICAS)
+
+
+async def count_unadopted(leader: PchannelLeader) -> int:
+    """Return how many such subscriptions the coordinator could replace with holds now."""
+    count = sum(bool(logs_in(name)) for _, name in leader.sequencer.fold.subscriptions)
+    return count if count and await protects_old_subscriptions(leader) else 0

@@ -242,6 +242,7 @@ class PchannelOwner:
             slowed_by_disk=archive.slowed_by_disk,
             disk=leader.disk.status,
             holders=() if self._upkeep is None else self._upkeep.holders,
+            unadopted=0 if self._upkeep is None else self._upkeep.unadopted,
             splits=len(leader.layout.splits),
             split_state=self._split_state,
             revision=leader.sequencer.acked + leader.earliest,

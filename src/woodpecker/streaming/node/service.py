@@ -15,11 +15,13 @@ from woodpecker.base.runtime.scheduler import Kind, Scheduler
 from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.rules.channel_snapshots import logs_in
 from woodpecker.log.rules.snapshot_parts import OBJECT_BYTES
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import members_only
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.archive.pacing import most_uploads
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.owner import State
@@ -43,7 +45,12 @@ from woodpecker.streaming.node.forwarding.children import Children, Hello, MapFo
 from woodpecker.streaming.node.forwarding.outcomes import find_outcome
 from woodpecker.streaming.node.forwarding.producers import ForwardingProduce
 from woodpecker.streaming.node.forwarding.readers import ForwardingConsume, ForwardingWork
-from woodpecker.streaming.node.holds import check_positions, list_holds, set_hold
+from woodpecker.streaming.node.holds import (
+    check_positions,
+    list_holds,
+    protects_old_subscriptions,
+    set_hold,
+)
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.streaming.node.mirror.groups import GroupRequests
@@ -543,6 +550,17 @@ class StreamingNode:
             self.catalog, leader.sequencer.fold, getattr(request, "vcid", 0)
         )
         channel_authorizer.check(request, leader.sequencer.fold)
+        if (
+            isinstance(request, requests.CommitCursor | requests.DeleteCursor)
+            and logs_in(request.cursor)
+            and await protects_old_subscriptions(leader)
+            and (
+                denial := channel_authorizer.problem(
+                    Action.TRIM, leader.sequencer.fold, request.vcid
+                )
+            )
+        ):
+            raise Refused(denial)
         reply = await _ANSWERS[type(request)](leader, request)
         channel_authorizer.note_done(request, leader.sequencer.fold)
         self._note_subscription(leader, request, reply)

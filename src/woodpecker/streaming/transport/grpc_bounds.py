@@ -24,7 +24,7 @@ _WITH_LISTS = {
     "CreateQueue", "ReportReplicas",
 }  # fmt: skip
 SNAPSHOT_VALUES_MAX = 250_000  # of a snapshot with the most partitions and objects
-_WITH_POSITIONS = {"BeginLoad", "BeginSave", "FinishSave"}
+_WITH_POSITIONS = {"BeginLoad", "BeginSave", "FinishSave", "AdoptSnapshots"}
 STEP_COUNT = 20_000  # the values that one step counts
 VARINT, LENGTH_DELIMITED = 0, 2  # wire types
 FIXED_BYTES = {1: 8, 5: 4}

@@ -45,6 +45,7 @@ from woodpecker.streaming.message_columns import (
     packed as packed_properties,
 )
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests import adoption as adoption_requests
 from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import broadcasts as broadcast_requests
 from woodpecker.streaming.requests import cluster as cluster_requests
@@ -187,6 +188,7 @@ def _named() -> dict[str, type[Any]]:
             queue_requests,
             retention_requests,
             replica_requests,
+            adoption_requests,
             mode_requests,
             work_frames,
             mirror_requests,

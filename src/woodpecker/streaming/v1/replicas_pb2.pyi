@@ -433,3 +433,31 @@ class MeasureBacklogRequest(_message.Message):
     vcid: int
     positions: _containers.RepeatedCompositeFieldContainer[_values_pb2.Position]
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., positions: _Optional[_Iterable[_Union[_values_pb2.Position, _Mapping]]] = ...) -> None: ...
+
+class AdoptSnapshotsRequest(_message.Message):
+    __slots__ = ("replica", "old_name", "log", "log_id", "store", "is_open", "has_heads", "heads")
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
+    OLD_NAME_FIELD_NUMBER: _ClassVar[int]
+    LOG_FIELD_NUMBER: _ClassVar[int]
+    LOG_ID_FIELD_NUMBER: _ClassVar[int]
+    STORE_FIELD_NUMBER: _ClassVar[int]
+    IS_OPEN_FIELD_NUMBER: _ClassVar[int]
+    HAS_HEADS_FIELD_NUMBER: _ClassVar[int]
+    HEADS_FIELD_NUMBER: _ClassVar[int]
+    replica: ReplicaRef
+    old_name: str
+    log: str
+    log_id: str
+    store: str
+    is_open: bool
+    has_heads: bool
+    heads: _containers.RepeatedCompositeFieldContainer[SnapshotHead]
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., old_name: _Optional[str] = ..., log: _Optional[str] = ..., log_id: _Optional[str] = ..., store: _Optional[str] = ..., is_open: bool = ..., has_heads: bool = ..., heads: _Optional[_Iterable[_Union[SnapshotHead, _Mapping]]] = ...) -> None: ...
+
+class AdoptionStep(_message.Message):
+    __slots__ = ("needs_heads", "needs_fence")
+    NEEDS_HEADS_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_FENCE_FIELD_NUMBER: _ClassVar[int]
+    needs_heads: bool
+    needs_fence: bool
+    def __init__(self, needs_heads: bool = ..., needs_fence: bool = ...) -> None: ...

@@ -319,7 +319,7 @@ class _Copier:
             problems.append(overtaken(name, TRIMMED))
         await self.replicas.check(name, output.digests)
         listings = listings_in(snapshot.cursors)
-        self.needed_logs.add_listings(name, listings)
+        self.needed_logs.add_listings(name, listings_in(snapshot.cursors, fenced=True))
         problems += await _check_unadopted(log, listings, self._channels, output.digests)
         self.problems += problems
         self.short_logs += [name] if problems else []

@@ -64,7 +64,10 @@ async def relist_for_channels(
         heads = await log.stored_heads()
         # A name whose list belongs to another channel keeps that list.
         listings = {head.owner.name: Listing(owner=head.owner) for head in heads}
-        listings |= {existing.owner.name: existing for existing in await log.listings()}
+        for existing, is_fenced in (await log.all_listings()).items():
+            listings[existing.owner.name] = existing
+            if is_fenced:
+                del listings[existing.owner.name]
         for listing in listings.values():
             findings.add(await _relist_unadopted(log, listing, heads, channels, dry_run=dry_run))
     return findings

@@ -62,7 +62,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "heartbeats": records.decode_heartbeats,
     "snapshots": records.decode_snapshots,
     "guest": records.decode_guest,
-    "channelsnapshots": records.decode_listing,
+    "channelsnapshots": records.decode_any_listing,
     # Places are equal if their seqs and indexes are, but every field counts here.
     "snapshothead": lambda data, **where: asdict(records.decode_snapshot_head(data, **where)),
     "needs": needs.decode_needs,

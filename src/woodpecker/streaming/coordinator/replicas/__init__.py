@@ -7,4 +7,5 @@
 3. ``releasing.py`` follows a change: it moves the holds, trims, and deletes garbage. It needs only
    the record, so any coordinator can repeat it.
 4. ``hidden_log.py`` stores the records and heads, and ``describing.py`` answers operators.
+5. ``adopting.py`` takes over the snapshots that 0.6.0 listed in users' logs.
 """

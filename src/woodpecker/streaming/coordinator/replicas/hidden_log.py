@@ -16,6 +16,7 @@ from woodpecker.log.integrity.notes import note_import
 from woodpecker.log.metadata.cas import Swap, Write
 from woodpecker.log.metadata.cursors import StoredCursor
 from woodpecker.log.objects import LogObjects
+from woodpecker.log.replicas.channel_snapshots import SnapshotLog
 from woodpecker.log.replicas.guests import forget_guest, note_guest
 from woodpecker.log.rules.commands import CreateLog
 from woodpecker.log.rules.guests import Guest
@@ -100,6 +101,14 @@ class HiddenLogs:
             f"the service needs the name of log {name!r} for this channel's snapshots: export that "
             "log, import it under another name, and delete it"
         )
+
+    async def users_log(self, name: str) -> SnapshotLog | None:
+        """Return a user's log as the place of the snapshots of 0.6.0, if it is in this store."""
+        try:
+            manifest = await self._env.catalog.read(name)
+        except (NotFound, InvalidRequest):
+            return None
+        return None if manifest.claim else SnapshotLog(self._env, name, manifest.log_id)
 
     async def is_here(self, log: str, log_id: str) -> bool:
         """Whether a user's log is in the service's store. Raises: InvalidRequest: it is the service's."""
@@ -267,6 +276,15 @@ class HiddenLog:
         found = await self._log_of(folder)
         objects = await found[1].list(folder.prefix) if found else ()
         return {obj.name: obj.size for obj in objects}
+
+    async def copy_parts(self, source: SnapshotFolder, head: SnapshotHead) -> None:
+        """Copy those objects of a snapshot from a user's log that its own folder still lacks."""
+        stored, found = await self.sizes(head.folder), await self._log_of(source)
+        if found is None:
+            raise NotFound(f"log {source.log!r} has just been deleted")
+        for obj in head.objects:
+            if (name := head.folder.prefix + obj.name) not in stored:
+                await self._objects.put(name, await found[1].get(source.prefix + obj.name))
 
     async def delete_unless_held(self, folder: SnapshotFolder, doomed: Sequence[str]) -> bool:
         """Delete objects by their full names, or return False if a backup holds their log [L33]."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -19,7 +19,7 @@ from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLog, Seen
 from woodpecker.streaming.coordinator.replicas.partitions import FollowedPartitions
 from woodpecker.streaming.coordinator.replicas.releasing import Postponed, own_folder, read_heads
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.replicas import copies, names, rules
+from woodpecker.streaming.core.replicas import adoption, copies, names, rules
 from woodpecker.streaming.core.replicas.nodes import Nodes
 from woodpecker.streaming.core.replicas.records import (
     KeepPolicy,
@@ -152,6 +152,26 @@ class Keeper:
         """Create the record and the holds, unless they exist."""
         async with self._turn:
             await self._registered(keep)
+
+    async def adopt(self, record: ReplicaRecord, store: Callable[[], Awaitable[None]]) -> None:
+        """List the snapshots of 0.6.0, unless the name has had others [C1152].
+
+        Args:
+            store: stores their heads, and whatever else they need.
+        """
+
+        async def swap(rule: Callable[..., ReplicaRecord | None]) -> None:
+            decide = partial(rule, wanted=record)
+            self.note(await self.log.change(self.name, record.partition, decide, self._seen))
+
+        async with self._turn:
+            self._has_holds = False
+            await self._read()
+            await swap(adoption.reserved)
+            if adoption.completed(self.record, record) is not None:
+                await store()
+                await swap(adoption.completed)
+        await self.release()
 
     # --- loading ---
 

@@ -19,6 +19,7 @@ from woodpecker.streaming.coordinator.holds import Holds
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.replicas import describing, releasing
+from woodpecker.streaming.coordinator.replicas.adopting import Adopting
 from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLog
 from woodpecker.streaming.coordinator.replicas.keeper import LATE_MS, RETRY_MS, Keeper
 from woodpecker.streaming.coordinator.replicas.partitions import FollowedPartitions, gone
@@ -34,6 +35,7 @@ from woodpecker.streaming.core.replicas.nodes import Nodes, size_of
 from woodpecker.streaming.core.replicas.records import WHOLE
 from woodpecker.streaming.requests import Done, Request
 from woodpecker.streaming.requests import replicas as requests
+from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.replicas import LEASE_MS, REPORT_MS, ReplicaRef, ReplicaReport
 
 TICK_MS = 1_000
@@ -86,6 +88,7 @@ class Replicas:
         self._holds = holds
         self._level = level
         self._quotas = quotas
+        self.adopting = Adopting(context.runtime, self, self._logs, catalog, owners)
         self._channels: dict[int, _Channel] = {}
         self._nodes: dict[int, dict[Key, Nodes]] = {}  # by vcid
         self._reports_bytes = 0  # counted again at each tick
@@ -111,6 +114,7 @@ class Replicas:
             requests.ReportReplicas: self._report,
             requests.DescribeReplicas: self.describe,
             requests.DeleteReplica: self._delete,
+            AdoptSnapshots: self.adopting.answer,
         }
 
     # --- finding a replica ---
@@ -143,6 +147,11 @@ class Replicas:
                 "longer used with `woodpecker replica delete`"
             )
         return self._keeper_in(channel, key)
+
+    def followed(self, ref: ReplicaRef) -> FollowedPartitions:
+        """Return the partitions that a replica follows. Raises: Refused."""
+        topic, (_, partition) = self._resolve(ref)
+        return self._partitions(topic, partition)
 
     def _keeper_in(self, channel: _Channel, key: Key) -> Keeper:
         if key not in channel.keepers:
@@ -187,6 +196,7 @@ class Replicas:
 
     async def _register(self, request: requests.RegisterReplica) -> Done:
         limits.check_keep(request.keep)
+        await self.adopting.before_use(request.replica)
         keeper = await self.keeper(request.replica, creates=True)
         assert keeper is not None
         await keeper.register(request.keep)
@@ -194,6 +204,7 @@ class Replicas:
 
     async def _begin_load(self, request: requests.BeginLoad) -> requests.LoadBegun:
         limits.check_session(request.session)
+        await self.adopting.before_use(request.replica)
         keeper = await self.keeper(request.replica)
         return requests.LoadBegun() if keeper is None else await keeper.begin_load(request)
 
@@ -209,6 +220,7 @@ class Replicas:
 
     async def _begin_save(self, request: requests.BeginSave) -> requests.SaveBegun:
         limits.check_beginning(request)
+        await self.adopting.before_use(request.replica)
         store = None
         if request.log:
             is_here = await self._logs.is_here(request.log, request.log_id)

@@ -6,7 +6,9 @@ from dataclasses import replace
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.rules.ids import MAX_NAME_CHARS, check_name
+from woodpecker.log.rules.snapshots import OBJECT_PREFIX
 from woodpecker.streaming.core.records import MOST_PARTITIONS
+from woodpecker.streaming.core.replicas import names
 from woodpecker.streaming.core.replicas.records import (
     FILES,
     MOST_OBJECTS,
@@ -17,9 +19,11 @@ from woodpecker.streaming.core.replicas.records import (
     KeepPolicy,
 )
 from woodpecker.streaming.requests import replicas as requests
+from woodpecker.streaming.requests.adoption import AdoptSnapshots
 
 MOST_SESSION_CHARS = MOST_DIGEST_CHARS = 64
 MOST_ERROR_CHARS = 1_000
+MOST_OFFERED = 1_000
 MOST_BOOKMARK_CHARS = 256 << 10
 
 
@@ -65,6 +69,30 @@ def check_finish(request: requests.FinishSave) -> None:
         raise InvalidRequest("a snapshot's sizes and positions cannot be negative")
     if any(len(obj.digest) > MOST_DIGEST_CHARS for obj in request.objects):
         raise InvalidRequest(f"a digest may have at most {MOST_DIGEST_CHARS} characters")
+
+
+def check_adoption(request: AdoptSnapshots) -> None:
+    """Check the description of the snapshots of 0.6.0."""
+    check_name(request.old_name, "replica")
+    check_name(request.log)
+    if len(request.heads) > MOST_OFFERED:
+        raise InvalidRequest(f"at most {MOST_OFFERED:,} snapshots can be offered for adoption")
+    for head in request.heads:
+        number, token, prefix = head.number, head.token, head.folder.prefix
+        is_named = 0 < number < 1 << 62 and names.number_of("", names.part_name(number, token, 0))
+        if not (is_named and prefix.startswith(OBJECT_PREFIX) and len(prefix) < 2 * MAX_NAME_CHARS):
+            raise InvalidRequest("a snapshot of 0.6.0 has another number, token or folder")
+        described = requests.FinishSave(
+            replica=request.replica,
+            number=number,
+            token=token,
+            positions=head.positions,
+            messages=head.messages,
+            size=head.size,
+            objects=head.objects,
+            root=head.root,
+        )
+        check_finish(described)
 
 
 def check_reports(request: requests.ReportReplicas) -> None:

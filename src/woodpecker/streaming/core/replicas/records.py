@@ -132,6 +132,7 @@ class ReplicaRecord:
         folders: those in users' logs that may have objects of it, and that it may clean.
         stored_bytes: what the listed snapshots take in the service's store.
         is_deleting: it is only left until its holds and objects are gone.
+        is_adopting: the snapshots of 0.6.0 are about to be listed, and their heads may exist.
     """
 
     name: str
@@ -146,6 +147,7 @@ class ReplicaRecord:
     folders: tuple[SnapshotFolder, ...] = ()
     stored_bytes: int = 0
     is_deleting: bool = False
+    is_adopting: bool = False
 
 
 def entry_of(head: SnapshotHead) -> ListedSnapshot:

@@ -88,6 +88,7 @@ def begun(record: ReplicaRecord, lease: SaveLease, keep: KeepPolicy) -> ReplicaR
     folders = record.folders
     if lease.folder.log and lease.folder not in folders:
         folders = (lease.folder, *folders)[:MOST_FOLDERS]
+    record = replace(record, is_adopting=False)
     return replace(record, saving=lease, next_number=lease.number + 1, keep=keep, folders=folders)
 
 
@@ -225,7 +226,14 @@ def damaged(record: ReplicaRecord, problems: Mapping[int, str]) -> ReplicaRecord
 def deleting(record: ReplicaRecord) -> ReplicaRecord:
     """Return the record of a deleted replica, which needs nothing and never changes again."""
     return replace(
-        record, snapshots=(), retired=(), saving=None, pinned=(), stored_bytes=0, is_deleting=True
+        record,
+        snapshots=(),
+        retired=(),
+        saving=None,
+        pinned=(),
+        stored_bytes=0,
+        is_deleting=True,
+        is_adopting=False,
     )
 
 
@@ -239,7 +247,7 @@ def held_from(record: ReplicaRecord, now_us: int) -> int:
 
 def sweep_of(record: ReplicaRecord, folder: SnapshotFolder, heads: Heads) -> FolderSweep | None:
     """Return what may leave a folder [C1113], or None while a lost head hides what is needed."""
-    if any(snapshot.number not in heads for snapshot in needed(record)):
+    if record.is_adopting or any(snapshot.number not in heads for snapshot in needed(record)):
         return None
     own = [heads[snapshot.number] for snapshot in needed(record)]
     names = {obj.name for head in own if head.folder == folder for obj in head.objects}

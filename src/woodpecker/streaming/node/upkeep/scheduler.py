@@ -23,6 +23,7 @@ from woodpecker.streaming.frames import RetentionHolder
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.archive.slowing import SlowedTopics
 from woodpecker.streaming.node.holders import find_holders
+from woodpecker.streaming.node.holds import count_unadopted
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.figures import keep_measuring_queues
 from woodpecker.streaming.node.upkeep.checkpoints import (
@@ -74,6 +75,7 @@ class Upkeep:
         self.bytes_s = 0
         self.uncheckpointed_bytes = 0
         self.holders: tuple[RetentionHolder, ...] = ()
+        self.unadopted = 0
         self._cursor_lag = 0  # in entries
         self._said = ""  # the last error logged by _save, so that it is not logged again
         self._count_sessions(None)
@@ -204,6 +206,7 @@ class Upkeep:
                 if needs_positions:
                     await subscriptions.load()
                     needs_positions = False
+                self.unadopted = await count_unadopted(leader)
                 self.holders = tuple((await find_holders(leader))[:NAMED_HOLDERS])
             except (WoodpeckerError, Refused) as error:
                 if leader.refusal is None:
