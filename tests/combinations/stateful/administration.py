@@ -6,6 +6,7 @@ import asyncio
 import copy
 from contextlib import suppress
 
+import pytest
 from tests.combinations.stateful.cluster import TICK_STEP_S, Cluster
 from tests.combinations.stateful.kafka_client import TRANSACTIONAL_ID
 from tests.combinations.stateful.reading import learn_positions, policy_of
@@ -45,11 +46,19 @@ class AddPartition(Step):
         count = len(trial.reference.partitions) + 1
         if count > MAX_PARTITIONS:
             return
+        if any(queue.is_ordered_by_key for queue in trial.reference.subscriptions.values()):
+            with pytest.raises(Failed if self.by_kafka else wp.InvalidRequest):
+                await self._add(trial, count)
+            await trial.client.alter_channel(NAME, partitions=count, force=True)
+        else:
+            await self._add(trial, count)
+        trial.reference.grow(count)
+
+    async def _add(self, trial, count):
         if self.by_kafka:
             await trial.kafka.create_partitions(count)
         else:
             await trial.client.alter_channel(NAME, partitions=count)
-        trial.reference.grow(count)
 
 
 async def _alter(trial, options):

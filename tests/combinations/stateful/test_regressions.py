@@ -10,6 +10,10 @@ CASES = {
         "Setup(); Send(); Send(how='ephemeral'); Send(); Read(reader='count'); "
         "Read(reader='console_messages'); TrimAll(before=4)"
     ),
+    "partitions are added under a queue that is ordered by key only with force": (
+        "Setup(); Take(name='ordered-queue'); AddPartition(); AddPartition(by_kafka=True); "
+        "SendByKey(); Take(name='ordered-queue')"
+    ),
     "a trim removes a returned job from the backlog": (
         "Setup(); Send(); Take(name='queue', leave_first=True); Send(count=6); Trim(); "
         "Read(reader='queues')"
