@@ -8,9 +8,12 @@ import pytest
 from tests.integration.streaming_kit import up
 from tests.unit.cli.kit import Cli
 
+from woodpecker.base.security.credentials import Access
 from woodpecker.cli.channel import sizes
 from woodpecker.cli.common.output import bytes_text
+from woodpecker.cli.common.stream_session import work_with_admin
 from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.requests import replicas
 
 
 @pytest.fixture(scope="module")
@@ -19,7 +22,9 @@ def cli(tmp_path_factory):
     service = up(directory)
     try:
         asyncio.run(service.start())
-        yield Cli(str(directory / "store"))
+        made = Cli(str(directory / "store"))
+        made.address = service.address
+        yield made
     finally:
         service.cleanup()
 
@@ -48,6 +53,21 @@ def test_the_count_comes_from_the_offsets_and_one_size_is_shown(cli):
     assert found["messages"] < 62
     name, count, _rate, size = row_of(cli, "orders").split(maxsplit=3)
     assert (name, count, size) == ("orders", "62", bytes_text(found["stored_bytes"]))
+
+
+def test_the_snapshots_of_replicas_count(cli):
+    cli.ok("channel", "create", "rows")
+
+    async def save(admin):
+        ref = replicas.ReplicaRef(channel="rows", name="state")
+        begun = await admin.ask(replicas.BeginSave(replica=ref, session="s"), "save")
+        fields = {"number": begun.number, "token": begun.token, "root": bytes(3_000)}
+        await admin.ask(replicas.FinishSave(replica=ref, size=3_000, **fields), "save")
+
+    asyncio.run(work_with_admin([cli.address], Access(), save))
+    assert cli.json("channel", "describe", "rows")["snapshot_bytes"] == 3_000
+    assert row_of(cli, "rows").endswith(bytes_text(3_000))
+    assert f"{bytes_text(3_000)} in the snapshots" in cli.ok("channel", "describe", "rows").decode()
 
 
 def test_trimmed_messages_are_not_counted(cli):

@@ -223,6 +223,8 @@ def replicate(client, partitions):
             producer.send_many([wp.Message(b"", key="7")], unchanged_since=position, reads="all")
         )
         yield replica.ended_by, replica.snapshot_error, replica.close()
+    yield channel.delete_replica("other", missing_ok=True)
+    yield [[one.name for one in found] for found in (channel.replicas(), client.replicas())]
 
 
 def scenario(client, partitions):

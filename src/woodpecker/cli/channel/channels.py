@@ -330,7 +330,9 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
             "own_bytes": sum(point.own_bytes for point in (first, *others)),
             "stored_bytes": sum(point.stored_bytes for point in (first, *others)),
             "archived_bytes": sum(point.archived_bytes for point in (first, *others)),
-            "snapshot_bytes": (await snapshot_bytes(admin.environment, name))[info.name],
+            "snapshot_bytes": 0
+            if info.topic
+            else (await snapshot_bytes(admin.environment, name))[name],
         }
 
     found = with_admin(session, work)

@@ -189,7 +189,13 @@ _MUTANTS = (
     _saving(
         "a coordinator looks for a backup first", **BACKUP, release_steps=(CHECK, READ, RELEASE)
     ),
-    _saving("a backup makes its cut first", seqs=RISING, backup_steps=(CUT, HOLD, COPY)),
+    _saving(
+        "a backup makes its cut first",
+        before=((1, 1),),
+        keep=1,
+        seqs=RISING[:1],
+        backup_steps=(CUT, HOLD, COPY),
+    ),
     _saving("the seqs of a restored channel count as the same", **RESTORED, notices_restore=False),
     _ordering("a barrier is applied at its first copy", GROWING, is_complete=lambda *_: True),
     _ordering("only one partition passes a barrier", GROWING, passes_all_copies=False),
