@@ -9,6 +9,7 @@ from tests.tiers import in_ci, is_full_size
 FIRST_STATES = 20_000
 # Each of these takes 5 to 25 seconds, and its model also has cheaper cases.
 COSTLY = [
+    "the list shrinks during a save",
     "3/2 W3, 1 taker, live close, 1 disk lost",
     "3/2 W1, 1 taker, crashes, 1 disk cut",
     "3/2 W1, 2 takers, sealing and floor, upload before the CAS, 1 disk lost",
