@@ -102,6 +102,19 @@ class LogObjects:
         await self._create(store, key, name, data, long_lived=long_lived)
         await self._confirm(store, key, name)
 
+    async def put_unconfirmed(self, name: str, data: Buffer, manifest: Manifest) -> None:
+        """Internal: only the write of ``put``, to the current storage. Call ``confirm`` afterwards."""
+        self._check_writable()
+        store = self._env.adapters.objects(manifest.storages[manifest.storage])
+        await self._create(
+            store, keys.caller_object(self._log_id, name), name, data, long_lived=False
+        )
+
+    async def confirm(self, name: str, manifest: Manifest) -> None:
+        """Internal: delete an object of ``put_unconfirmed`` again if the log is gone, and raise then."""
+        store = self._env.adapters.objects(manifest.storages[manifest.storage])
+        await self._confirm(store, keys.caller_object(self._log_id, name), name)
+
     async def put_proven(
         self, name: str, data: Buffer, *, storage: int = 0, long_lived: bool = False
     ) -> Proof:

@@ -975,3 +975,14 @@ async def test_a_grant_covers_partitions_and_no_channel_that_is_named_like_one(s
 
 async def test_a_user_with_a_colon_in_the_name_logs_in_to_the_console(service):
     assert await http("/groups")(service, "team:ann")
+
+
+@pytest.mark.asyncio(loop_scope="module")
+async def test_a_large_part_without_credentials_gets_a_clear_refusal(service):
+    """The server answers while the part is still being sent."""
+    request = replace(await put_part(service), data=bytes(4 << 20))
+    async with endpoint(service, None) as there:
+        for _ in range(5):
+            calls = (there.call(request) for _ in range(8))
+            errors = await asyncio.gather(*calls, return_exceptions=True)
+            assert {error.refusal.kind for error in errors} == {ErrorCode.DENIED}, errors

@@ -42,6 +42,14 @@ def malloc_options(available_bytes: int, env: Mapping[str, str]) -> dict[int, in
     }
 
 
+def keep_large_buffers() -> None:
+    """Get some of that effect in a user's process, whose options are not ours to set.
+
+    glibc keeps free memory up to twice the largest block that was freed. This one is never touched.
+    """
+    bytes(LARGEST_REUSED_BYTES - (2 << 20))
+
+
 def heap_trimmer(available_bytes: int) -> Callable[[], object]:
     """Return a function that gives the holes in glibc's heap to the kernel, if memory is tight."""
     if sys.platform == "linux" and available_bytes < TIGHT_BYTES:

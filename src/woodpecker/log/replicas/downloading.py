@@ -11,14 +11,15 @@ import threading
 from functools import partial
 from typing import IO, Any
 
+from woodpecker.base.host.allocator import keep_large_buffers
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Closed
 from woodpecker.log.formats.snapshot_index import hashes_of
 from woodpecker.log.replicas.folder import KeptSnapshot
 from woodpecker.log.replicas.local_files import Files
-from woodpecker.log.replicas.reading import REQUESTS_AT_ONCE, StoredSnapshotReader
-from woodpecker.log.replicas.window import Window, off_loop
+from woodpecker.log.replicas.reading import READS_AT_ONCE, StoredSnapshotReader
+from woodpecker.log.replicas.window import WINDOW_BYTES, Window, off_loop
 from woodpecker.log.rules.snapshot_parts import Fetch, Index, PartMap, Span, fetches
 from woodpecker.log.storage.base import Buffer
 
@@ -44,6 +45,8 @@ class Download:
     async def run(self, kept: KeptSnapshot | None) -> None:
         """Write all parts. Raises: Corrupt, OSError, and the errors of the place."""
         plan_bytes = len(self.index.hashes)
+        if self._stored.contents.size_bytes > WINDOW_BYTES:
+            keep_large_buffers()
         try:
             if kept is not None and kept.index.part_bytes == self.index.part_bytes:
                 copies = await off_loop(partial(self._plan_copies, kept), plan_bytes)
@@ -53,7 +56,7 @@ class Download:
 
                 await in_pool(copy, copies, COPIES_AT_ONCE)
             planned = await off_loop(partial(fetches, self._parts, self._locate), plan_bytes)
-            async with Window(self._runtime, REQUESTS_AT_ONCE) as window:
+            async with Window(self._runtime, READS_AT_ONCE) as window:
                 for fetch in planned:
                     await window.start(partial(self._fetch, fetch))
         except Exception as error:

@@ -68,7 +68,12 @@ async def check_room(env: Environment, manifest: Manifest, need: Need) -> None:
 
 
 class LogPlace:
-    """The objects of a log whose names begin with ``prefix``. Raises: NotFound: it was deleted."""
+    """The objects of a log whose names begin with ``prefix``. Raises: NotFound: it was deleted.
+
+    Args:
+        manifest: the log's, if the caller has just read it.
+        confirm: runs the check that follows each write, perhaps in the background.
+    """
 
     def __init__(
         self,
@@ -79,16 +84,18 @@ class LogPlace:
         run: Run = run_here,
         *,
         manifest: Manifest | None = None,
+        confirm: Run = run_here,
     ) -> None:
         self._env = env
         self._log = log
         self._log_id = log_id
         self._prefix = prefix
         self._run = run
+        self._confirm = confirm
         self._objects = LogObjects(env, log, log_id)
         self._manifest = manifest
 
-    async def put(self, name: str, data: bytes, need: Need) -> None:
+    async def put(self, name: str, data: Buffer, need: Need) -> None:
         await self._run(self._put(self._prefix + name, data, need))
 
     async def get(self, name: str, start: int, length: int) -> Buffer | None:
@@ -108,10 +115,11 @@ class LogPlace:
             self._manifest = await self._env.catalog.read(self._log, log_id=self._log_id)
         return self._manifest
 
-    async def _put(self, name: str, data: bytes, need: Need) -> None:
+    async def _put(self, name: str, data: Buffer, need: Need) -> None:
         manifest = await self._known()
         await check_room(self._env, manifest, need)
-        await self._objects.put(name, data, storage=manifest.storage)
+        await self._objects.put_unconfirmed(name, data, manifest)
+        await self._confirm(self._objects.confirm(name, manifest))
 
     async def _get(self, name: str, start: int, length: int) -> Buffer | None:
         storage = self._manifest.storage if self._manifest else 0

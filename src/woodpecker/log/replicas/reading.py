@@ -17,7 +17,7 @@ from woodpecker.log.replicas.window import WINDOW_BYTES, off_loop
 from woodpecker.log.rules.snapshot_parts import OBJECT_BYTES, Contents, Index, SnapshotObject
 from woodpecker.log.storage.base import Buffer
 
-REQUESTS_AT_ONCE = WINDOW_BYTES // OBJECT_BYTES
+READS_AT_ONCE = 12  # fewer than writes, because they take less time and more memory
 
 
 async def read_in_order(
@@ -30,7 +30,7 @@ async def read_in_order(
         digest.update(data)
         take(data)
 
-    width = Width(loads=REQUESTS_AT_ONCE, bytes=WINDOW_BYTES, starts_gently=False)
+    width = Width(loads=READS_AT_ONCE, bytes=WINDOW_BYTES, starts_gently=False)
     async with closing(in_width(runtime, loads, width)) as results:
         async for data in results:
             await off_loop(partial(take_one, data), len(data))
@@ -75,7 +75,7 @@ class StoredSnapshotReader:
             data = await self.read(obj, 0, obj.size_bytes)
             await off_loop(partial(self.check, obj, data), obj.size_bytes)
 
-        await in_pool(check_one, list(objects), REQUESTS_AT_ONCE)
+        await in_pool(check_one, list(objects), READS_AT_ONCE)
 
     async def index(self) -> Index:
         """Read and check the index. Raises: InvalidRequest: a newer version wrote it."""

@@ -28,7 +28,7 @@ from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.storage.base import Buffer, ObjectInfo
 
-PARTS_AT_ONCE = 6
+PARTS_AT_ONCE = 8
 REPLACED_TRIES = 8
 # Describing and trimming a log wait this long for a bucket that does not answer.
 SILENCE_S = 5.0

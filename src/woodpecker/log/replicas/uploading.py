@@ -14,7 +14,7 @@ from woodpecker.log.formats import snapshot_index as formats
 from woodpecker.log.formats.records import digest_of
 from woodpecker.log.replicas.local_files import Files
 from woodpecker.log.replicas.places import Need, Place
-from woodpecker.log.replicas.reading import REQUESTS_AT_ONCE, StoredSnapshotReader
+from woodpecker.log.replicas.reading import StoredSnapshotReader
 from woodpecker.log.replicas.window import WINDOW_BYTES, Window, off_loop
 from woodpecker.log.rules import snapshot_parts as rules
 from woodpecker.log.rules.snapshot_parts import (
@@ -33,6 +33,7 @@ from woodpecker.log.rules.snapshot_parts import (
 from woodpecker.log.rules.staleness import StaleMetadata
 
 HASHED_AT_ONCE = 3
+WRITES_AT_ONCE = WINDOW_BYTES // OBJECT_BYTES
 
 _log = logging.getLogger("woodpecker.replica")
 
@@ -82,7 +83,7 @@ class Upload:
             for batch in rules.in_batches(parts.spans(OBJECT_BYTES))
         )
         batches = in_order(self._runtime, loads, max_loads=HASHED_AT_ONCE, max_bytes=WINDOW_BYTES)
-        async with Window(self._runtime, REQUESTS_AT_ONCE) as window, closing(batches):
+        async with Window(self._runtime, WRITES_AT_ONCE) as window, closing(batches):
             async for batch in batches:
                 for hashes, data in batch:
                     for pack in packer.add(hashes, data):
@@ -99,7 +100,7 @@ class Upload:
         digest, first = await off_loop(partial(formats.hash_of, data), len(data)), len(self._stored)
         if len(data) <= formats.INLINE_BYTES:
             return formats.encode_root(Root(sha256=digest, inline=data)), index.objects
-        async with Window(self._runtime, REQUESTS_AT_ONCE) as window:
+        async with Window(self._runtime, WRITES_AT_ONCE) as window:
             for number, at in enumerate(range(0, len(data), OBJECT_BYTES), first):
                 await window.start(partial(self._put, Pack(number, [data[at : at + OBJECT_BYTES]])))
         own = tuple(self._stored[number] for number in range(first, len(self._stored)))

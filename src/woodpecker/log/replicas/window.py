@@ -13,7 +13,7 @@ from woodpecker.base.runtime.thread_starts import in_thread
 
 T = TypeVar("T")
 
-WINDOW_BYTES = 48 << 20
+WINDOW_BYTES = 64 << 20
 INLINE_BYTES = 128 << 10  # less work than this is done sooner than a thread is woken
 
 

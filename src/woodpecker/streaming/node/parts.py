@@ -8,10 +8,12 @@ anything about contents, so nobody can confirm or plant those of another snapsho
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Coroutine
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from woodpecker.base.runtime.shared import SharedQuestions
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.errors import AlreadyExists, NotFound
 from woodpecker.log.cursor import cursors_of
 from woodpecker.log.replicas.places import LogPlace, Need, NoRoom
@@ -32,6 +34,7 @@ from woodpecker.streaming.requests.parts import GetPart, PartData, PartStored, P
 from woodpecker.streaming.requests.replicas import ReplicaRef
 
 KNOWN_REPLICAS = 1_000
+MOST_CONFIRMING = 64
 LEASE_AGE_MS = 2_000.0  # what is written after a save has ended is garbage, so it may be this old
 TURN_S = 1.0  # a read holds memory while it waits for its quota, so it gives up soon
 
@@ -58,11 +61,23 @@ class Parts:
         self._context = context
         self._known: dict[_Key, _Known] = {}
         self._shared_read = SharedQuestions(context.runtime, self._read)
+        self._confirming = TaskSet(context.runtime)
         self._written: dict[str, Bucket] = {}  # by the names of a quota
 
     async def answer(self, request: PutPart | GetPart) -> PartStored | PartData:
         """Raises: Refused, and the errors of the store."""
         return await (self._put(request) if isinstance(request, PutPart) else self._get(request))
+
+    async def close(self) -> None:
+        """Stop the background work."""
+        await cancel_and_wait(*self._confirming)
+
+    async def _confirm_later(self, confirm: Coroutine[Any, Any, None]) -> None:
+        """Spare the client a round trip. It learns of a deleted channel when it lists its snapshot."""
+        task = self._confirming.spawn(confirm, "confirm a part")
+        task.add_done_callback(mark_error_seen)
+        if len(list(self._confirming)) > MOST_CONFIRMING:
+            await task
 
     async def _put(self, request: PutPart) -> PartStored:
         channel, key = await self._authorize(Action.MANAGE_REPLICAS, request.replica)
@@ -99,7 +114,7 @@ class Parts:
         data = await known.place.get(request.part, request.start, request.length)
         if data is None and (await self._shared_read(key)).prefix != request.prefix:
             raise _no_replica(key)
-        return PartData(is_missing=True) if data is None else PartData(data=bytes(data))
+        return PartData(is_missing=True) if data is None else PartData(data=memoryview(data))
 
     async def _authorize(self, action: Action, ref: ReplicaRef) -> tuple[Channel, _Key]:
         catalog, first = self._context.catalog, None
@@ -135,7 +150,14 @@ class Parts:
         prefix = names.own_prefix(record.id)
         if len(self._known) >= KNOWN_REPLICAS:
             del self._known[next(iter(self._known))]
-        place = LogPlace(env, manifest.name, manifest.log_id, prefix, manifest=manifest)
+        place = LogPlace(
+            env,
+            manifest.name,
+            manifest.log_id,
+            prefix,
+            manifest=manifest,
+            confirm=self._confirm_later,
+        )
         known = self._known[key] = _Known(prefix, record.saving, place, began_ms)
         return known
 

@@ -400,6 +400,7 @@ class StreamingNode:
         if self.checkups is not None:
             await self.checkups.stop()
         await self._dead_letters.close()
+        await self._parts.close()
         await self._new_subscriptions.close()
         await self._billing.stop()
         for owner in list(self._owners.values()):

@@ -33,7 +33,7 @@ class PutPart(Request[PartStored]):
     part: str
     left_bytes: int = 0
     whole_bytes: int = 0
-    data: bytes = b""
+    data: bytes | memoryview = b""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +41,7 @@ class PartData:
     """The bytes, which are fewer at the object's end."""
 
     is_missing: bool = False
-    data: bytes = b""
+    data: bytes | memoryview = b""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -118,14 +118,14 @@ def _count(data: bytes, at: int, end: int, inner: Inner, left: int) -> Generator
         tag = data[at]
         at += 1
         if tag > ONE_BYTE:
-            tag, at = _varint(data, at - 1)
+            tag, at = read_varint(data, at - 1)
         left -= 1
         wire = tag & 7
         if wire == LENGTH_DELIMITED:
             size = data[at]
             at += 1
             if size > ONE_BYTE:
-                size, at = _varint(data, at - 1)
+                size, at = read_varint(data, at - 1)
             if at + size > end:
                 raise _malformed()
             if tag >> 3 in inner:
@@ -137,7 +137,7 @@ def _count(data: bytes, at: int, end: int, inner: Inner, left: int) -> Generator
                 )
             at += size
         elif wire == VARINT:
-            _, at = _varint(data, at)
+            _, at = read_varint(data, at)
         elif wire in FIXED_BYTES:
             at += FIXED_BYTES[wire]
         else:
@@ -145,7 +145,7 @@ def _count(data: bytes, at: int, end: int, inner: Inner, left: int) -> Generator
     return left
 
 
-def _varint(data: bytes, at: int) -> tuple[int, int]:
+def read_varint(data: bytes, at: int) -> tuple[int, int]:
     """Return a varint and the offset after it. Raises: IndexError: it is truncated. Refused."""
     value = 0
     for shift in range(0, 70, 7):

@@ -30,6 +30,7 @@ from woodpecker.streaming.auth.authorizer import ON_BEHALF
 from woodpecker.streaming.core.refusals import LOGIN_OVER, NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Locate, Request
+from woodpecker.streaming.requests.parts import PutPart
 from woodpecker.streaming.transport import direct_port, grpc_route
 from woodpecker.streaming.transport.grpc_access import client_credentials
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY, StreamMethod, invalid
@@ -320,15 +321,15 @@ class GrpcEndpoint:
         method = UNARY[type(request)]
         what = f"{type(request).__name__} to {self.address}"
         try:
-            message = method.encode_request(request)
+            message: Any = method.encode_request(request)
         except ValueError as error:  # for example, a number that does not fit in its field
             raise invalid(f"{what} cannot be sent: {error}") from None
         start_ms = self._dialer.runtime.monotonic_ms()
-        unary: Any = channel.unary_unary(
-            method.path,
-            request_serializer=method.request_message.SerializeToString,
-            response_deserializer=method.reply_message.FromString,
-        )
+        make: Any = channel.unary_unary
+        if isinstance(request, PutPart):
+            # A unary call would keep two more copies of the part until its reply.
+            make, message = channel.stream_unary, iter([message])
+        unary = make(method.path, response_deserializer=method.parse_reply)
         identity, tokens, token = self._dialer.identity, self._dialer.tokens, ""
         try:
             await self._connect(channel, what, timeout_ms)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import dataclasses
 from collections import deque
 from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import MISSING
 from enum import StrEnum
 from functools import cached_property
@@ -59,7 +60,7 @@ from woodpecker.streaming.requests import queues as queue_requests
 from woodpecker.streaming.requests import replicas as replica_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
-from woodpecker.streaming.transport.grpc_bounds import Parser, most_values
+from woodpecker.streaming.transport.grpc_bounds import Parser, most_values, read_varint
 from woodpecker.streaming.transport.services import StreamKind
 from woodpecker.streaming.v1 import (
     assignment_pb2,
@@ -645,6 +646,7 @@ class UnaryMethod:
         self.request_message: type[Message] = GetMessageClass(request)
         self.parse_request = Parser(self.request_message, most=most_values(request))
         self.reply_message: type[Message] = GetMessageClass(reply)
+        self.parse_reply: Callable[[bytes], Any] = self.reply_message.FromString
         self._descriptors = request, reply
 
     # A command uses one or two of the many methods, so the converters are made on first use.
@@ -656,25 +658,82 @@ class UnaryMethod:
     def _reply(self) -> Shape:
         return shape_of(self._descriptors[1])
 
-    def encode_request(self, request: Request[Any]) -> Message:
-        """Convert a request to its protobuf message."""
+    def encode_request(self, request: Request[Any]) -> bytes:
+        """Return a request's bytes on the wire."""
         message = self.request_message()
         self._request[0](message, request)
-        return message
+        return message.SerializeToString()
+
+    def read_request(self, data: bytes) -> Request[Any]:
+        """Convert the bytes of a client that is not trusted. Raises: Refused(INVALID)."""
+        return self.decode_request(self.parse_request(data))
 
     def decode_request(self, message: Message) -> Request[Any]:
         """Convert a protobuf message to a request. Raises: Refused(INVALID)."""
         return self._request[1](message)  # type: ignore[no-any-return]  # made from descriptors
 
-    def encode_reply(self, reply: object) -> Message:
-        """Convert a reply to its protobuf message."""
+    def encode_reply(self, reply: Any) -> bytes:
+        """Return a reply's bytes on the wire."""
         message = self.reply_message()
         self._reply[0](message, reply)
-        return message
+        return message.SerializeToString()
 
-    def decode_reply(self, message: Message) -> Any:
-        """Convert a protobuf message to a reply. Raises: Refused(INVALID)."""
+    def decode_reply(self, message: Any) -> Any:
+        """Convert the result of ``parse_reply`` to a reply. Raises: Refused(INVALID)."""
         return self._reply[1](message)
+
+
+class _PartMethod(UnaryMethod):
+    """Keeps the megabytes in the field ``data`` away from protobuf, which would copy them thrice.
+
+    Fields may come in any order, so ``data`` is sent first, where the receiver finds it at once.
+    """
+
+    def __init__(self, path: str, request: Descriptor, reply: Descriptor) -> None:
+        super().__init__(path, request, reply)
+        self.parse_reply = bytes
+        self._parse_rest = Parser(self.reply_message)
+        self._numbers = [
+            message.fields_by_name["data"].number if "data" in message.fields_by_name else 0
+            for message in (request, reply)
+        ]
+
+    def encode_request(self, request: Request[Any]) -> bytes:
+        return _with_data_first(self._numbers[0], request, super().encode_request)
+
+    def read_request(self, data: bytes) -> Request[Any]:
+        first, rest = _split_off(self._numbers[0], data)
+        return _with_data(self.decode_request(self.parse_request(rest)), first)  # type: ignore[no-any-return]  # the same class
+
+    def encode_reply(self, reply: Any) -> bytes:
+        return _with_data_first(self._numbers[1], reply, super().encode_reply)
+
+    def decode_reply(self, message: Any) -> Any:
+        first, rest = _split_off(self._numbers[1], message)
+        return _with_data(super().decode_reply(self._parse_rest(rest)), first)
+
+
+def _with_data_first(number: int, value: Any, encode: Callable[[Any], bytes]) -> bytes:
+    if not number:
+        return encode(value)
+    rest = encode(dataclasses.replace(value, data=b""))
+    return b"".join((head_of(number, len(value.data)), value.data, rest))
+
+
+def _split_off(number: int, data: bytes) -> tuple[memoryview, memoryview]:
+    """Return the contents of a field that comes first, if it does, and the other fields."""
+    view = memoryview(data)
+    if number and data.startswith(varint(number << TAG_BITS | LENGTH_DELIMITED)):
+        with suppress(IndexError):
+            size_bytes, start = read_varint(data, 1)
+            if (end := start + size_bytes) <= len(data):
+                return view[start:end], view[end:]
+    return view[:0], view
+
+
+def _with_data(value: Any, first: memoryview) -> Any:
+    # In protobuf, a field's last value wins.
+    return dataclasses.replace(value, data=first) if first and not value.data else value
 
 
 SERVICES = tuple(service for file in FILES for service in file.DESCRIPTOR.services_by_name.values())
@@ -688,7 +747,8 @@ for _service in SERVICES:
                 path=_path, up=FrameCodec(_method.input_type), down=FrameCodec(_method.output_type)
             )
         else:
-            UNARY[_CLASSES[_method.input_type.name]] = UnaryMethod(
+            _kind = _PartMethod if _service.name == "PartService" else UnaryMethod
+            UNARY[_CLASSES[_method.input_type.name]] = _kind(
                 _path, _method.input_type, _method.output_type
             )
 

@@ -203,7 +203,7 @@ class GrpcServer:
     ) -> Any:
         """Serve a unary call. Once it has its turn, it runs to its end even if the caller cancels."""
         try:
-            request = method.decode_request(method.parse_request(data))
+            request = method.read_request(data)
             await self._services.wait_for_turn(request)
             task = self._tasks.spawn(self._services.answer(request), f"answer {method.path}")
             task.add_done_callback(mark_error_seen)  # the caller may be gone by then
@@ -450,10 +450,7 @@ def _unary_handler(
         return await server.answer(method, data, context)
 
     make: Any = grpc.stream_stream_rpc_method_handler
-    found: grpc.RpcMethodHandler[Any, Any] = make(
-        _without_cycles(behave),
-        response_serializer=method.reply_message.SerializeToString,
-    )
+    found: grpc.RpcMethodHandler[Any, Any] = make(_without_cycles(behave))
     return found
 
 

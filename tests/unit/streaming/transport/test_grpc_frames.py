@@ -12,6 +12,8 @@ from tests.kit.conformance import stream_samples as samples
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.ports import ASSIGNMENT_REQUESTS, HANDLER_REQUESTS, MANAGER_REQUESTS
+from woodpecker.streaming.requests.parts import PutPart
+from woodpecker.streaming.requests.replicas import ReplicaRef
 from woodpecker.streaming.transport import grpc_frames
 from woodpecker.streaming.transport.grpc_frames import (
     FILES,
@@ -155,3 +157,17 @@ def test_a_class_of_refusal_of_a_newer_version_means_unknown():
     data = values_pb2.Refusal(message="m").SerializeToString() + b"\x08\x63"
     assert decode_refusal(data).kind is ErrorCode.UNKNOWN
     assert decode_refusal(encode_refusal(samples.REFUSAL)) == samples.REFUSAL
+
+
+@pytest.mark.parametrize("data", [b"", b"x", bytes(range(256)) * 100])
+def test_a_part_is_ordinary_protobuf_although_it_bypasses_the_library(data):
+    request = PutPart(replica=ReplicaRef(channel="c", name="r"), prefix="p", part="0", data=data)
+    method = UNARY[PutPart]
+    message = method.request_message.FromString(ours := method.encode_request(request))
+    assert (message.data, message.part) == (data, "0")
+    assert method.read_request(ours) == method.read_request(message.SerializeToString()) == request
+    if data:
+        assert method.read_request(b"\x32\x01y" + ours) == request
+        for cut in (1, 2, len(ours) - 1):
+            with pytest.raises(Refused):
+                method.read_request(ours[:cut])

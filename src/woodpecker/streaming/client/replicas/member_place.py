@@ -10,7 +10,7 @@ from typing import TypeVar
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.errors import Closed, NotWritten, Unavailable
 from woodpecker.log.replicas.places import Need
-from woodpecker.log.replicas.reading import REQUESTS_AT_ONCE
+from woodpecker.log.replicas.uploading import WRITES_AT_ONCE
 from woodpecker.streaming.client.connection.failures import HANDLED, as_error
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.access.quotas import QUOTA
@@ -23,7 +23,7 @@ Reply = TypeVar("Reply")
 
 CALL_MS = 30_000
 SLOW_MS = 5_000  # requests share the link, so on a slow one a full window would only time out
-FIRST_WIDTH = 6
+FIRST_WIDTH = 8
 SHUNNED_MS = 10_000
 LONGEST_QUOTA_PAUSE_MS = 10_000  # the quota may be raised meanwhile
 
@@ -65,7 +65,7 @@ class MemberPlace:
         if no_room := (await self._ask(request, "saving")).no_room:
             raise NotWritten(f"{self._what('saving')}: {no_room}")
 
-    async def get(self, name: str, start: int, length: int) -> bytes | None:
+    async def get(self, name: str, start: int, length: int) -> bytes | memoryview | None:
         request = GetPart(
             replica=self._ref, prefix=self._prefix, part=name, start=start, length=length
         )
@@ -123,7 +123,7 @@ class MemberPlace:
         finally:
             self._running[address] -= 1
             wanted = self._width + 1 if is_quick else self._width // 2
-            self._width = min(max(wanted, 1), REQUESTS_AT_ONCE)
+            self._width = min(max(wanted, 1), WRITES_AT_ONCE)
             self._ended.set()
             self._ended = asyncio.Event()
 
