@@ -100,7 +100,7 @@ SAMPLES: tuple[tuple[Request[Any], object], ...] = (
         PartStored(no_room="full"),
     ),
     (
-        GetPart(replica=_REF, prefix="a/", part="b", start=1, length=2),
+        GetPart(replica=_REF, prefix="a/", part="b", start=1, length=2, log="saved"),
         PartData(is_missing=True, data=b"\xff"),
     ),
     (asked.AbortSave(**_SAVE), _ENDED),

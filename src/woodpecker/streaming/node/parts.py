@@ -27,7 +27,12 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.quotas import QUOTA, Bucket, read_wait_ms
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.replicas import names
-from woodpecker.streaming.core.replicas.records import MOST_OBJECTS, WHOLE, SaveLease
+from woodpecker.streaming.core.replicas.records import (
+    MOST_OBJECTS,
+    WHOLE,
+    SaveLease,
+    SnapshotFolder,
+)
 from woodpecker.streaming.node.leader import NodeContext
 from woodpecker.streaming.requests import Channel
 from woodpecker.streaming.requests.parts import GetPart, PartData, PartStored, PutPart
@@ -51,6 +56,7 @@ class _Known(NamedTuple):
     prefix: str
     saving: SaveLease | None
     place: LogPlace
+    places: dict[SnapshotFolder, LogPlace | None]  # all that may be read, once they are opened
     read_ms: float
 
 
@@ -105,16 +111,26 @@ class Parts:
         if not (0 <= request.start < 1 << 40 and 0 < request.length <= OBJECT_BYTES):
             raise _refused(ErrorCode.INVALID, f"a read must have 1 to {OBJECT_BYTES} bytes")
         check_name(request.part, "part")
-        known = self._known.get(key)
-        if known is None or known.prefix != request.prefix:
+        folder, known = SnapshotFolder(prefix=request.prefix, log=request.log), self._known.get(key)
+        if known is None or folder not in known.places:
             known = await self._shared_read(key)
-        if known.prefix != request.prefix:
+        if folder not in known.places:
             raise _no_replica(key)
         await self._charge_read(channel, request.length)
-        data = await known.place.get(request.part, request.start, request.length)
-        if data is None and (await self._shared_read(key)).prefix != request.prefix:
+        place = known.places[folder] = known.places[folder] or await self._place_of(folder)
+        data = await place.get(request.part, request.start, request.length) if place else None
+        if data is None and folder not in (await self._shared_read(key)).places:
             raise _no_replica(key)
         return PartData(is_missing=True) if data is None else PartData(data=memoryview(data))
+
+    async def _place_of(self, folder: SnapshotFolder) -> LogPlace | None:
+        """Return a folder in a user's log, or None if that log is gone."""
+        env = self._context.client.environment
+        try:
+            manifest = await env.catalog.read(folder.log)
+        except NotFound:
+            return None
+        return LogPlace(env, manifest.name, manifest.log_id, folder.prefix, manifest=manifest)
 
     async def _authorize(self, action: Action, ref: ReplicaRef) -> tuple[Channel, _Key]:
         catalog, first = self._context.catalog, None
@@ -158,7 +174,8 @@ class Parts:
             manifest=manifest,
             confirm=self._confirm_later,
         )
-        known = self._known[key] = _Known(prefix, record.saving, place, began_ms)
+        places = dict.fromkeys(record.folders) | {SnapshotFolder(prefix=prefix): place}
+        known = self._known[key] = _Known(prefix, record.saving, place, places, began_ms)
         return known
 
     async def _charge_read(self, channel: Channel, size_bytes: int) -> None:

@@ -46,10 +46,14 @@ class PartData:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetPart(Request[PartData]):
-    """Reads at most 4 MiB of an object in the folder of a head. It needs ``read``."""
+    """Reads at most 4 MiB of an object in the folder of a head. It needs ``read``.
+
+    The folder may also be in a user's ``log``, if that is in the service's store.
+    """
 
     replica: ReplicaRef
     prefix: str
     part: str
     start: int = 0
     length: int = 0
+    log: str = ""

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from woodpecker.streaming.v1 import replicas_pb2 as woodpecker_dot_streaming_dot_v1_dot_replicas__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#woodpecker/streaming/v1/parts.proto\x12\x17woodpecker.streaming.v1\x1a&woodpecker/streaming/v1/replicas.proto\"\x9b\x01\n\x0ePutPartRequest\x12\x34\n\x07replica\x18\x01 \x01(\x0b\x32#.woodpecker.streaming.v1.ReplicaRef\x12\x0e\n\x06prefix\x18\x02 \x01(\t\x12\x0c\n\x04part\x18\x03 \x01(\t\x12\x12\n\nleft_bytes\x18\x04 \x01(\x03\x12\x13\n\x0bwhole_bytes\x18\x05 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x06 \x01(\x0c\"\x1d\n\nPartStored\x12\x0f\n\x07no_room\x18\x01 \x01(\t\"\x83\x01\n\x0eGetPartRequest\x12\x34\n\x07replica\x18\x01 \x01(\x0b\x32#.woodpecker.streaming.v1.ReplicaRef\x12\x0e\n\x06prefix\x18\x02 \x01(\t\x12\x0c\n\x04part\x18\x03 \x01(\t\x12\r\n\x05start\x18\x04 \x01(\x03\x12\x0e\n\x06length\x18\x05 \x01(\x03\",\n\x08PartData\x12\x12\n\nis_missing\x18\x01 \x01(\x08\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x32\xbd\x01\n\x0bPartService\x12W\n\x07PutPart\x12\'.woodpecker.streaming.v1.PutPartRequest\x1a#.woodpecker.streaming.v1.PartStored\x12U\n\x07GetPart\x12\'.woodpecker.streaming.v1.GetPartRequest\x1a!.woodpecker.streaming.v1.PartDatab\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#woodpecker/streaming/v1/parts.proto\x12\x17woodpecker.streaming.v1\x1a&woodpecker/streaming/v1/replicas.proto\"\x9b\x01\n\x0ePutPartRequest\x12\x34\n\x07replica\x18\x01 \x01(\x0b\x32#.woodpecker.streaming.v1.ReplicaRef\x12\x0e\n\x06prefix\x18\x02 \x01(\t\x12\x0c\n\x04part\x18\x03 \x01(\t\x12\x12\n\nleft_bytes\x18\x04 \x01(\x03\x12\x13\n\x0bwhole_bytes\x18\x05 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x06 \x01(\x0c\"\x1d\n\nPartStored\x12\x0f\n\x07no_room\x18\x01 \x01(\t\"\x90\x01\n\x0eGetPartRequest\x12\x34\n\x07replica\x18\x01 \x01(\x0b\x32#.woodpecker.streaming.v1.ReplicaRef\x12\x0e\n\x06prefix\x18\x02 \x01(\t\x12\x0c\n\x04part\x18\x03 \x01(\t\x12\r\n\x05start\x18\x04 \x01(\x03\x12\x0e\n\x06length\x18\x05 \x01(\x03\x12\x0b\n\x03log\x18\x06 \x01(\t\",\n\x08PartData\x12\x12\n\nis_missing\x18\x01 \x01(\x08\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x32\xbd\x01\n\x0bPartService\x12W\n\x07PutPart\x12\'.woodpecker.streaming.v1.PutPartRequest\x1a#.woodpecker.streaming.v1.PartStored\x12U\n\x07GetPart\x12\'.woodpecker.streaming.v1.GetPartRequest\x1a!.woodpecker.streaming.v1.PartDatab\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,9 +37,9 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PARTSTORED']._serialized_start=262
   _globals['_PARTSTORED']._serialized_end=291
   _globals['_GETPARTREQUEST']._serialized_start=294
-  _globals['_GETPARTREQUEST']._serialized_end=425
-  _globals['_PARTDATA']._serialized_start=427
-  _globals['_PARTDATA']._serialized_end=471
-  _globals['_PARTSERVICE']._serialized_start=474
-  _globals['_PARTSERVICE']._serialized_end=663
+  _globals['_GETPARTREQUEST']._serialized_end=438
+  _globals['_PARTDATA']._serialized_start=440
+  _globals['_PARTDATA']._serialized_end=484
+  _globals['_PARTSERVICE']._serialized_start=487
+  _globals['_PARTSERVICE']._serialized_end=676
 # @@protoc_insertion_point(module_scope)

@@ -28,18 +28,20 @@ class PartStored(_message.Message):
     def __init__(self, no_room: _Optional[str] = ...) -> None: ...
 
 class GetPartRequest(_message.Message):
-    __slots__ = ("replica", "prefix", "part", "start", "length")
+    __slots__ = ("replica", "prefix", "part", "start", "length", "log")
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     PART_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     LENGTH_FIELD_NUMBER: _ClassVar[int]
+    LOG_FIELD_NUMBER: _ClassVar[int]
     replica: _replicas_pb2.ReplicaRef
     prefix: str
     part: str
     start: int
     length: int
-    def __init__(self, replica: _Optional[_Union[_replicas_pb2.ReplicaRef, _Mapping]] = ..., prefix: _Optional[str] = ..., part: _Optional[str] = ..., start: _Optional[int] = ..., length: _Optional[int] = ...) -> None: ...
+    log: str
+    def __init__(self, replica: _Optional[_Union[_replicas_pb2.ReplicaRef, _Mapping]] = ..., prefix: _Optional[str] = ..., part: _Optional[str] = ..., start: _Optional[int] = ..., length: _Optional[int] = ..., log: _Optional[str] = ...) -> None: ...
 
 class PartData(_message.Message):
     __slots__ = ("is_missing", "data")

@@ -24,7 +24,7 @@ from tests.tiers import size
 from tests.unit.log.formats.forging import record
 
 from woodpecker.errors import Corrupt, InvalidRequest
-from woodpecker.log.formats import records
+from woodpecker.log.formats import records, snapshot_index
 from woodpecker.log.formats.records import RestoreRecord
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.register import BatchResult, ProducerState, Register
@@ -65,6 +65,8 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "channelsnapshots": records.decode_any_listing,
     # Places are equal if their seqs and indexes are, but every field counts here.
     "snapshothead": lambda data, **where: asdict(records.decode_snapshot_head(data, **where)),
+    "snapshotindex": partial(snapshot_index.decode_index, where="record"),
+    "snapshotroot": partial(snapshot_index.decode_root, where="record"),
     "needs": needs.decode_needs,
     "fork": forks.decode_fork,
     "origin": origins.decode_origin,
@@ -180,6 +182,7 @@ def test_a_record_above_its_limit_is_not_even_looked_at(kind: str) -> None:
         "page": records.MAX_PAGE_BYTES,
         "snapshothead": records.MAX_PAGE_BYTES,
         "register": records.MAX_REGISTER_BYTES,
+        "snapshotindex": snapshot_index.MAX_INDEX_BYTES,
         "needs": needs.MAX_BYTES,
         "fork": forks.MAX_BYTES,
     }

@@ -40,7 +40,7 @@ class Save:
     def place_of(self, ref):
         return MemberPlace(
             self.service.client.environment, channel=ref.channel, vcid=ref.vcid, replica=ref.name,
-            is_whole=ref.is_whole, prefix=self.begun.folder.prefix,
+            is_whole=ref.is_whole, prefix=self.begun.folder.prefix, log=self.begun.folder.log,
         )  # fmt: skip
 
     def name(self, counter=0):
@@ -128,6 +128,21 @@ async def test_another_replica_partition_or_channel_gives_no_access(service):
         await save.place_of(replace(ref, channel="rows:1")).get(save.name(), 0, 1)
     with pytest.raises(wp.InvalidRequest):
         await save.place.get(f"../{save.name()}", 0, 1)
+
+
+@on_cluster
+async def test_only_the_replicas_own_folder_of_a_users_log_can_be_read(service):
+    log = await service.store.create_log("saved")
+    save = await Save.begin(service, log=log)
+    folder = save.begun.folder
+    for name in folder.prefix + save.name(), "private/key":
+        await log.objects.put(name, DATA)
+    await save.get_all(1)
+    with pytest.raises(wp.Conflict):
+        await save.put_all(1)
+    save.begun = replace(save.begun, folder=replace(folder, prefix="private/"))
+    with pytest.raises(wp.NotFound):
+        await save.place_of(save.node.ref).get("key", 0, 1)
 
 
 @pytest.mark.parametrize("deleted", ["replica", "channel"])

@@ -36,6 +36,7 @@ class MemberPlace:
     Args:
         channel, vcid, replica, is_whole: as in ``ReplicaRef``.
         prefix: that of the folder in a head, or in ``SaveBegun``.
+        log: that folder's, to read from a user's log in the service's store.
     """
 
     def __init__(
@@ -47,10 +48,12 @@ class MemberPlace:
         replica: str,
         is_whole: bool,
         prefix: str,
+        log: str = "",
     ) -> None:
         self._env = env
         self._ref = ReplicaRef(channel=channel, name=replica, vcid=vcid, is_whole=is_whole)
         self._prefix = prefix
+        self._log = log
         self._running = Counter[str]()  # by address
         self._failed_ms: dict[str, float] = {}
         self._width = FIRST_WIDTH
@@ -67,7 +70,12 @@ class MemberPlace:
 
     async def get(self, name: str, start: int, length: int) -> bytes | memoryview | None:
         request = GetPart(
-            replica=self._ref, prefix=self._prefix, part=name, start=start, length=length
+            replica=self._ref,
+            prefix=self._prefix,
+            part=name,
+            start=start,
+            length=length,
+            log=self._log,
         )
         found = await self._ask(request, "loading")
         return None if found.is_missing else found.data
