@@ -352,5 +352,5 @@ async def test_wrong_arguments_are_refused_and_write_nothing():
 
 
 def test_delays_grow_up_to_a_bound_and_every_other_attempt_has_none():
-    assert [delay_ms(count, 10, 0.5) for count in (1, 2, 3, 4, 16, 100)] == [0, 10, 0, 20, 80, 80]
+    assert [delay_ms(count, 10, 0.5) for count in (1, 2, 3, 4, 16, 100)] == [0, 10, 0, 20, 20, 20]
     assert delay_ms(2, 30_000, 1.0) == transacting.MOST_DELAY_MS

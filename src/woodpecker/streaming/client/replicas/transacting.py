@@ -26,7 +26,7 @@ Decide = Callable[[], Writes | Awaitable[Writes]]
 _Reads = Sequence[bytes] | Literal["all"]
 
 # A delay is at most this many times as long as the refused write took, and at most this long.
-MOST_DELAY_WRITES, MOST_DELAY_MS = 16, 1_000.0
+MOST_DELAY_WRITES, MOST_DELAY_MS = 4, 1_000.0
 LEAST_ATTEMPTS = 20  # before a call gives up, since a single failover can use up its time
 
 
