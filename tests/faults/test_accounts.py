@@ -11,7 +11,12 @@ MODES = ["quorum", "object"]
 FAULTS = ["leader killed", "writers killed", "leader paused"]
 FAULTS += ["log split", "partitions added", "backup restored"]
 CALLS = ["transfer: written", "transfer: read only", "claim: written", "claim: read only"]
-CALLS += ["rate: written", "audit: read only", "written after a conflict"]
+CALLS += [
+    "rate: written",
+    "audit: read only",
+    "written after a conflict",
+    "replica ahead of a restore",
+]
 
 
 def check(line, directory, seed):

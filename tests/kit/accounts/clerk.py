@@ -22,7 +22,7 @@ from tests.kit.accounts.checker import (
 )
 
 import woodpecker as wp
-from woodpecker.streaming import ChannelReplica, Producer, StreamingClient
+from woodpecker.streaming import Channel, ChannelReplica, Producer, StreamingClient
 from woodpecker.streaming.core.channels.partitioning import partition_of
 
 CHANNEL = "accounts"
@@ -105,15 +105,20 @@ class Clerk:
             try:
                 self._state = State()
                 channel = await client.open_channel(CHANNEL)
-                async with (
-                    channel.replica(self._state.apply) as replica,
-                    channel.producer() as producer,
-                    asyncio.TaskGroup() as tasks,
-                ):
-                    for _ in range(TASKS):
-                        tasks.create_task(self._keep_calling(replica, producer))
+                async with channel.replica(self._state.apply) as replica:
+                    await self._work_with(channel, replica)
             except* wp.OutOfRange:
                 self._note("count", "replica ahead of a restore")
+            except* wp.Unavailable:
+                await asyncio.sleep(AGAIN_S)
+
+    async def _work_with(self, channel: Channel, replica: ChannelReplica) -> None:
+        """A new producer keeps the old state, whose bookmark alone must then protect the keys."""
+        while not self._is_over():
+            try:
+                async with channel.producer() as producer, asyncio.TaskGroup() as tasks:
+                    for _ in range(TASKS):
+                        tasks.create_task(self._keep_calling(replica, producer))
             except* (wp.Unavailable, wp.ProducerExpired, wp.Closed):
                 await asyncio.sleep(AGAIN_S)
 
