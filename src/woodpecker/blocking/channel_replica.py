@@ -10,8 +10,8 @@ from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.facade import Handle, Shown, mirror
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.handle import Log
+from woodpecker.log.replicas.places import Run, run_here
 from woodpecker.streaming.client.replicas import replica
-from woodpecker.streaming.client.replicas.snapshots import Run, run_here
 from woodpecker.streaming.core.values import Position
 
 if TYPE_CHECKING:

@@ -41,7 +41,7 @@ from woodpecker.blocking.facade import Handle, Inbox, Over, Shown, Walk, mirror,
 from woodpecker.blocking.replica import FunctionsInThread
 from woodpecker.blocking.runner import NEEDS_ASYNCIO, run_in_threads
 from woodpecker.errors import Closed, InvalidRequest
-from woodpecker.log.replicas.replica_base import UseFile
+from woodpecker.log.replicas.replica_base import UseFile, UseFolder
 from woodpecker.streaming import standalone as standalone_module
 from woodpecker.streaming.client import channel as channel_module
 from woodpecker.streaming.client import client as client_module
@@ -58,7 +58,8 @@ from woodpecker.streaming.client.queues.runner import MAX_RETRY_DELAY_S, RETRY_D
 from woodpecker.streaming.client.queues.worker import SharedMessage
 from woodpecker.streaming.client.read import deliveries
 from woodpecker.streaming.client.read.bounds import StartInput, StartsInput, StopInput
-from woodpecker.streaming.client.replicas.replica import ApplyList, ReplicaOptions
+from woodpecker.streaming.client.replicas.options import ReplicaOptions, Until
+from woodpecker.streaming.client.replicas.replica import ApplyList
 from woodpecker.streaming.client.subscriptions import subscription as subscription_module
 from woodpecker.streaming.client.write import producer as producer_module
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
@@ -518,31 +519,34 @@ class Channel(Shown):
         self,
         apply: ApplyList,
         *,
+        name: str | None = None,
         save: UseFile | None = None,
         load: UseFile | None = None,
-        snapshots: blocking.Log | None = None,
-        snapshot_every: int | None = None,
-        keep_snapshots: int = 2,
-        name: str | None = None,
+        checkpoint: UseFolder | None = None,
+        restore: UseFolder | None = None,
+        folder: str | os.PathLike[str] | None = None,
+        resume: str | None = None,
+        until: Until | None = None,
+        seed: str | None = None,
         trim: bool = False,
+        snapshot_every: int | None = None,
+        snapshot_every_s: float | None = 3_600.0,
+        keep_snapshots: int = 2,
+        keep_history_s: int | None = None,
+        snapshots: blocking.Log | None = None,
         skip_barriers: Collection[int] = (),
         accept_growth: bool = False,
     ) -> ChannelReplica:
         """Rebuild your state, and keep it up to date. See ``woodpecker.streaming.Channel.replica``."""
         log, run = log_and_runner(snapshots)
         options = ReplicaOptions(
-            snapshots=log,
-            snapshot_every=snapshot_every,
-            keep_snapshots=keep_snapshots,
-            name=name,
-            trim=trim,
-            skip_barriers=skip_barriers,
-            accept_growth=accept_growth,
-            run=run,
-        )
-        inner = channel_module.replica_of(
-            self._inner, FunctionsInThread(apply, save, load), options
-        )
+            name=name, folder=folder, resume=resume, until=until, seed=seed, trim=trim,
+            snapshot_every=snapshot_every, snapshot_every_s=snapshot_every_s,
+            keep_snapshots=keep_snapshots, keep_history_s=keep_history_s, snapshots=log,
+            skip_barriers=skip_barriers, accept_growth=accept_growth, run=run,
+        )  # fmt: skip
+        functions = FunctionsInThread(apply, save, load, checkpoint=checkpoint, restore=restore)
+        inner = channel_module.replica_of(self._inner, functions, options)
         return ChannelReplica(self._portal.call(inner.open()), self._portal)
 
     def producer(self, name: str | None = None, *, queue_max_bytes: int | None = None) -> Producer:

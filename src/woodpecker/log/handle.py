@@ -499,6 +499,11 @@ def replica_of(log: Log, functions: StateFunctions, options: ReplicaOptions) -> 
     return Replica(log._env, log.name, log.log_id, functions, options)  # noqa: SLF001  its own module
 
 
+def environment_of(log: Log) -> Environment:
+    """Return that of the log's client."""
+    return log._env  # noqa: SLF001  its own module
+
+
 def snapshot_log_of(log: Log) -> SnapshotLog:
     """Return a log as the place for the snapshots of channels' replicas."""
     return SnapshotLog(log._env, log.name, log.log_id)  # noqa: SLF001  its own module

@@ -309,4 +309,4 @@ async def test_the_error_of_apply_says_where_its_list_begins():
             await rows.replica(apply)
         [note] = raised.value.__notes__
         assert "in partition 2 at" in note
-        assert wp.Position.from_string(note.split()[-1]) == position
+        assert wp.Position.from_string(note.partition(",")[0].split()[-1]) == position

@@ -196,6 +196,6 @@ def test_partitions_that_are_younger_than_partition_0_do_not_make_a_channel_grow
         for name in ("a", "b", "c"):
             rows = await cluster.client.create_channel(name, partitions=4)
             async with rows.replica(Rows().apply) as replica:
-                assert not replica._reader._merges
+                assert not replica._progress.reader._merges
 
     run_cluster(scenario)

@@ -62,12 +62,14 @@ from woodpecker.tables.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, re
 from woodpecker.tables.iceberg.core.gaps import allowed_kinds
 
 if TYPE_CHECKING:
+    import os
+
     from woodpecker.log.handle import Log
-    from woodpecker.log.replicas.replica_base import StateFunctions, UseFile
+    from woodpecker.log.replicas.replica_base import StateFunctions, UseFile, UseFolder
+    from woodpecker.streaming.client.replicas.options import ReplicaOptions, Until
     from woodpecker.streaming.client.replicas.replica import (
         ApplyList,
         ChannelReplica,
-        ReplicaOptions,
     )
     from woodpecker.tables.arrow.schemas import SchemaInput
     from woodpecker.tables.arrow.stream import ArrowStream
@@ -331,43 +333,65 @@ class Channel(ChannelAdmin):
         self,
         apply: ApplyList,
         *,
+        name: str | None = None,
         save: UseFile | None = None,
         load: UseFile | None = None,
-        snapshots: Log | None = None,
-        snapshot_every: int | None = None,
-        keep_snapshots: int = 2,
-        name: str | None = None,
+        checkpoint: UseFolder | None = None,
+        restore: UseFolder | None = None,
+        folder: str | os.PathLike[str] | None = None,
+        resume: str | None = None,
+        until: Until | None = None,
+        seed: str | None = None,
         trim: bool = False,
+        snapshot_every: int | None = None,
+        snapshot_every_s: float | None = 3_600.0,
+        keep_snapshots: int = 2,
+        keep_history_s: int | None = None,
+        snapshots: Log | None = None,
+        load_in_thread: bool = False,
         skip_barriers: Collection[int] = (),
         accept_growth: bool = False,
     ) -> Opening[ChannelReplica]:
         """Rebuild your state from the newest snapshot and the channel, and keep it up to date.
 
         Use the result in ``async with``, which also closes the replica, or await it. The replica is
-        returned once it has caught up. Begin with an empty state. Your functions may be plain or
-        ``async``, and only one of them runs at a time.
+        returned once it has caught up. Begin with an empty state, unless you pass ``resume``. Your
+        functions may be plain or ``async``, and only one of them runs at a time.
 
         Args:
-            apply: Changes your state by a list of messages, which holds whole transactions and
+            apply: Changes your state by a ``MessageList``, which holds whole transactions and
                 batches of one partition. A barrier comes once, in a list of its own.
-            save: Writes your whole state to the binary file that it is given, in any size. A
-                subscription then holds the messages that the oldest kept snapshot lacks.
-            load: Replaces your whole state with the contents of such a file. It is called at the
-                start, and again whenever the next message has been trimmed. It must return None,
-                or the replica ends with ``InvalidRequest``.
-            snapshots: The plain log in which the snapshots are stored.
-            snapshot_every: Save a snapshot in the background after this many messages. By default,
-                only ``ChannelReplica.snapshot`` saves one.
-            keep_snapshots: How many snapshots to keep, from 1 to 100.
-            name: Required with ``save`` or ``load``. Replicas with the same name share their
-                snapshots, so give each kind of state that you derive from one channel its own name.
+            name: Replicas with the same name share their snapshots, so give each kind of state its
+                own. It is required with snapshots, and operators see only replicas that have one.
+            save: Writes your whole state to the binary file that it is given, in any size.
+            load: Replaces your whole state with the contents of such a file, and returns None. It
+                is called at the start, and again whenever the next message has been trimmed.
+            checkpoint: Instead of ``save``: fills the empty folder whose ``Path`` it is given. It
+                may use hard links to files that never change.
+            restore: Replaces your whole state with the files of such a folder, which it must move,
+                link or copy.
+            folder: A folder of this replica alone, in which it keeps its last snapshot, so that it
+                neither reads nor downloads unchanged data again.
+            resume: The ``messages.bookmark`` that your state has stored, or None if it is empty.
+                Nothing is loaded if the channel can continue from there.
+            until: Build the state as it was, and stop there. Give a bookmark, a datetime, a
+                ``Tick``, or a duration such as ``"10m"``.
+            seed: The replica from whose snapshot to start while ``name`` has none.
             trim: Trim the channel to the oldest kept snapshot, but not past any subscription.
+            snapshot_every: Save a snapshot in the background after this many messages.
+            snapshot_every_s: Also save this long after the last snapshot, if anything has changed.
+                None turns that off.
+            keep_snapshots: How many snapshots to keep, from 1 to 100.
+            keep_history_s: Also keep the snapshots and messages that ``until`` needs to go this far back.
+            snapshots: A plain log in which this node stores the snapshots' data itself. By default,
+                it travels through the service.
+            load_in_thread: Run ``load`` in a thread, where it can begin during the download.
             skip_barriers: The ids of barriers to leave out, after an error has named them.
             accept_growth: Let the replica of one partition continue when partitions are added,
                 although keys then move to and from it. Otherwise it ends with ``InvalidRequest``.
         Raises:
-            InvalidRequest: An argument is invalid, or the snapshots are those of an earlier channel
-                with this name.
+            InvalidRequest: An argument is invalid, a permission is missing, or snapshots need an
+                upgrade of the cluster.
             OutOfRange: Messages were removed, and no snapshot fits the channel.
             Corrupt: All snapshots that could replace removed messages are damaged, or a barrier
                 lacks a copy.
@@ -376,18 +400,18 @@ class Channel(ChannelAdmin):
         """
         # Programs that only send or consume need not load the client of plain logs.
         from woodpecker.log.replicas.replica_base import StateFunctions  # noqa: PLC0415  see above
-        from woodpecker.streaming.client.replicas import replica  # noqa: PLC0415  see above
+        from woodpecker.streaming.client.replicas import options  # noqa: PLC0415  see above
 
-        options = replica.ReplicaOptions(
-            snapshots=snapshots,
-            snapshot_every=snapshot_every,
-            keep_snapshots=keep_snapshots,
-            name=name,
-            trim=trim,
-            skip_barriers=skip_barriers,
-            accept_growth=accept_growth,
+        functions = StateFunctions(
+            apply, save, load, checkpoint=checkpoint, restore=restore, load_in_thread=load_in_thread
         )
-        return Opening(replica_of(self, StateFunctions(apply, save, load), options).open())
+        given = options.ReplicaOptions(
+            name=name, folder=folder, resume=resume, until=until, seed=seed, trim=trim,
+            snapshot_every=snapshot_every, snapshot_every_s=snapshot_every_s,
+            keep_snapshots=keep_snapshots, keep_history_s=keep_history_s, snapshots=snapshots,
+            skip_barriers=skip_barriers, accept_growth=accept_growth,
+        )  # fmt: skip
+        return Opening(replica_of(self, functions, given).open())
 
     def to_arrow(
         self,

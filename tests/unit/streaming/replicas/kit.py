@@ -12,10 +12,9 @@ from tests.unit.tools.backup.kit import Address
 
 import woodpecker as wp
 from woodpecker.log.formats import keys
+from woodpecker.log.objects import LogObjects
+from woodpecker.streaming.core.replicas import names as replica_names
 from woodpecker.testing.virtual import VirtualRuntime
-
-HOLD = "replica.state@saved"
-CURSOR = "woodpecker.snapshots.state@rows"
 
 
 class Rows:
@@ -36,7 +35,7 @@ class Rows:
         self.loads += 1
         self.seen = json.load(file)
 
-    def of(self, channel, saved, **options):
+    def of(self, channel, saved=None, **options):
         uses = {"name": "state", "save": self.save, "load": self.load, "snapshots": saved}
         return channel.replica(self.apply, **(uses | options))
 
@@ -69,11 +68,13 @@ async def served(store, address=None, *, partitions=2):
 
 
 @asynccontextmanager
-async def database(partitions=2):
+async def database(partitions=2, *, in_log=False):
+    """Unless they are ``in_log``, the snapshots travel through the service."""
     async with (
         wp.connect("memory://", runtime=VirtualRuntime()) as store,
         served(store, partitions=partitions) as db,
     ):
+        db.saved = db.saved if in_log else None
         yield db
 
 
@@ -108,18 +109,35 @@ async def left_in(channel):
     return " ".join(sorted([one.payload.decode() async for one in channel.consume(end="tail")]))
 
 
-async def stored_numbers(saved):
-    return sorted({int(one.name.rpartition("/")[2][:20]) for one in await saved.objects.list()})
+async def listed(db, name="state"):
+    """Return the numbers of a replica's snapshots, oldest first."""
+    (found,) = [one for one in await db.rows.replicas() if one.name == name]
+    return sorted(one.number for one in found.snapshots)
+
+
+async def stored(db):
+    """Return the id of the log, and the name, of each object of a snapshot."""
+    env, found = db.store.environment, []
+    for log in (replica_names.hidden_log(db.rows._info.vcid), *["saved"] * bool(db.saved)):
+        log_id = (await env.catalog.read(log)).log_id
+        objects = await LogObjects(env, log, log_id).list(replica_names.OBJECT_PREFIX)
+        found += [(log_id, one.name) for one in objects]
+    return found
+
+
+async def stored_numbers(db):
+    return sorted({int(name.rpartition("/")[2][:20]) for _, name in await stored(db)})
 
 
 async def damage(db, number, suffix="-000000", *, is_missing=False):
-    names = [one.name for one in await db.saved.objects.list()]
-    (name,) = [one for one in names if f"/{number:020}-" in one and one.endswith(suffix)]
-    data = bytes(await db.saved.objects.get(name))
-    objects = db.store.environment.adapters.objects("")
-    await objects.delete([keys.caller_object(db.saved.log_id, name)])
+    (found,) = [
+        one for one in await stored(db) if f"/{number:020}-" in one[1] and one[1].endswith(suffix)
+    ]
+    objects, key = db.store.environment.adapters.objects(""), keys.caller_object(*found)
+    data = bytes((await objects.get(key))[0])
+    await objects.delete([key])
     if not is_missing:
-        await db.saved.objects.put(name, data[:-9] + bytes([data[-9] ^ 1]) + data[-8:])
+        await objects.create(key, data[:-9] + bytes([data[-9] ^ 1]) + data[-8:])
 
 
 class Bank:

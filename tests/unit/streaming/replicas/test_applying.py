@@ -205,7 +205,7 @@ async def test_a_deleted_channel_and_a_closed_client_end_the_replica():
 @pytest.mark.parametrize(
     "options",
     [
-        {"snapshots": None}, {"snapshots": "saved"}, {"load": None}, {"save": None, "load": None},
+        {"snapshots": "saved"}, {"load": None},
         {"save": None, "trim": True}, {"save": None, "snapshot_every": 5}, {"snapshot_every": 0},
         {"keep_snapshots": 0}, {"name": "a/b"}, {"trim": "yes"}, {"skip_barriers": 3},
         {"skip_barriers": "3"}, {"name": "a b", "snapshots": None, "save": None, "load": None},
@@ -230,20 +230,17 @@ async def test_bad_times_are_refused():
 
 
 @on_virtual_time
-async def test_only_a_trim_needs_more_than_the_permission_to_read(monkeypatch):
+async def test_loading_needs_the_permission_to_read_and_saving_that_to_manage(monkeypatch):
     monkeypatch.setattr(test_colon_names, "grants", lambda names: [make_grant("read", names)])
-    async with (
-        test_colon_names.service("db") as (ann, admin, _),
-        wp.connect("memory://", runtime=ann.environment.runtime) as store,
-    ):
-        channel, saved = await ann.open_channel("db"), await store.create_log("saved")
+    async with test_colon_names.service("db") as (ann, admin, _):
+        channel = await ann.open_channel("db")
         await admin.broadcast(["db"], b"X", barrier=True)
-        async with Rows().of(channel, saved, keep_snapshots=1) as replica:
+        async with Rows().of(await admin.open_channel("db")) as replica:
             await replica.snapshot()
-        with pytest.raises(wp.InvalidRequest, match=r"(?s)manage.*trim=True"):
-            await Rows().of(channel, saved, name="other", trim=True)
-        assert len(await channel.subscriptions()) == channel.partitions
-        async with (state := Rows()).of(channel, saved):
+        with pytest.raises(wp.InvalidRequest, match="grant ann manage db"):
+            await Rows().of(channel, name="other")
+        assert [one.name for one in await channel.replicas()] == ["state"]
+        async with (state := Rows()).of(channel, save=None):
             assert (state.seen, state.loads) == (["X"], 1)
 
 
@@ -288,7 +285,7 @@ async def test_a_stopped_partition_keeps_no_more_than_its_credit():
             await send(db.rows.partition(0), *["x" * 500_000] * 24)
             await replica.wait_for(await send(db.rows.partition(1), "other"))
             await asyncio.sleep(1)
-            consumer = replica._reader._parts[0].deliveries.consumer
+            consumer = replica._progress.reader._parts[0].deliveries.consumer
             assert 0 < consumer.held_bytes <= consumer.window_bytes + 600_000 < 6_000_000
         await resume(db)
         await replica.catch_up()
@@ -413,6 +410,7 @@ def test_the_blocking_replica_saves_to_a_log_of_another_client(tmp_path):
         with (state := Rows()).of(rows, saved) as replica:
             assert (state.seen, state.loads) == (["a", "X"], 1)
             store.close()
+            replica.wait_for(client.broadcast(["rows"], b"Y"))
             with pytest.raises(wp.Closed):
                 replica.snapshot()
         with pytest.raises(wp.InvalidRequest, match=r"blocking\.connect"):

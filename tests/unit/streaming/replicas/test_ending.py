@@ -1,12 +1,12 @@
-"""Where a reader with an end stops [C1181], and where a bookmark waits for a cut [C1182]."""
+"""Where a reader with an end stops [C1181]."""
 
 from __future__ import annotations
 
 import pytest
 from tests.unit.streaming.replicas.scripted_kit import Channel
 
-from woodpecker.streaming.core.read.replica_order import End, count_before, held_at_cuts
-from woodpecker.streaming.core.values import GrowthCut, Position
+from woodpecker.streaming.core.read.replica_order import End, count_before
+from woodpecker.streaming.core.values import Position
 from woodpecker.testing.virtual import on_virtual_time
 
 pytestmark = pytest.mark.usefixtures("no_threads")
@@ -65,18 +65,3 @@ async def test_a_reader_does_not_end_before_a_slow_partition_has():
 def test_an_end_at_a_position_tears_no_transaction(end, count):
     batch = [Position(4), Position(5, 0), Position(5, 1), Position(6)]
     assert count_before(batch, End(Position(*end))) == count
-
-
-@pytest.mark.parametrize(
-    ("seqs", "applied", "held"),
-    [
-        ([9, 30, 30], [1, 1, 0], [9, 20, 3]),
-        ([10, 30, 30], [1, 25, 0], [10, 25, 3]),
-        ([11, 30, 30], [1, 1, 0], [11, 30, 30]),
-        ([11, 30], [1, 1], [10, 20]),
-    ],
-)
-def test_a_position_is_held_at_its_cut_until_all_partitions_have_passed_theirs(seqs, applied, held):
-    cuts = [[GrowthCut(3, seq, 0)] for seq in (10, 20, 3)]
-    found = held_at_cuts([*map(Position, seqs)], [*map(Position, applied)], cuts)
-    assert [position.seq for position in found] == held

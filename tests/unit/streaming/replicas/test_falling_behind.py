@@ -6,24 +6,18 @@ import asyncio
 
 import pytest
 from tests.unit.streaming.replicas.kit import (
-    CURSOR,
-    HOLD,
     Pausing,
     Rows,
-    damage,
     database,
     left_in,
     recovered,
     send,
-    served,
     with_snapshots,
-    write_round,
 )
-from tests.unit.tools.backup.kit import back_up, restored
 
 import woodpecker as wp
 from woodpecker.streaming.client.read.consumer import Consumer
-from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
+from woodpecker.testing.virtual import on_virtual_time
 
 pytestmark = pytest.mark.usefixtures("no_threads")
 
@@ -46,7 +40,7 @@ async def fill_credit(producer):
 
 
 async def until_removed(db, producer):
-    await db.rows.delete_subscription(HOLD)
+    await db.rows.delete_replica("state", force=True, missing_ok=True)
     while await tombstones_end(db.rows) is None:
         await producer.send(b"new", key=b"8")
         await asyncio.sleep(600)
@@ -120,7 +114,7 @@ async def test_a_reload_takes_no_partition_back(is_saved_again, monkeypatch):
     take = Consumer.take
     async with database() as db, (state := Watched()).of(db.rows, db.saved) as replica:
         # Partition 0 stalls, as it would if only this replica could not reach its leader.
-        stalled = replica._reader._parts[0].deliveries.consumer
+        stalled = replica._progress.reader._parts[0].deliveries.consumer
         monkeypatch.setattr(Consumer, "take", lambda self: None if self is stalled else take(self))
         await send(db.rows.partition(0), *[LARGE] * 8)
         await with_snapshots(db, "ab")
@@ -137,67 +131,3 @@ async def test_a_reload_takes_no_partition_back(is_saved_again, monkeypatch):
             with pytest.raises(wp.OutOfRange, match=r"take it back.*open a new replica"):
                 await replica.catch_up()
             assert "seen" in state.seen
-
-
-@pytest.mark.parametrize("names", ["", "ab"])
-@on_virtual_time
-async def test_a_backup_warns_of_a_replica_that_the_store_cannot_start_either(
-    names, tmp_path, caplog
-):
-    async with database() as db:
-        await with_snapshots(db, names)
-        await write_round(db, "c")
-        await db.rows.trim("latest", force=True)
-        await write_round(db, "d")
-        await back_up(db.store, tmp_path)
-        assert "replica 'state' of channel 'rows' cannot start" in caplog.text
-        assert f"woodpecker cursor delete saved {CURSOR} --force" in caplog.text
-        assert f"woodpecker subscription delete rows {HOLD}" in caplog.text
-        async with restored(db.store, tmp_path) as copy, served(copy) as again:
-            assert await left_in(again.rows) == "d0 d1"
-
-
-@on_virtual_time
-async def test_a_backup_whose_only_fitting_snapshot_is_damaged_is_not_good(tmp_path):
-    async with database() as db:
-        await with_snapshots(db, "ab", keep_snapshots=1)
-        await damage(db, 2)
-        with pytest.raises(wp.Corrupt, match="replica 'state' of channel 'rows' cannot start"):
-            await back_up(db.store, tmp_path)
-
-
-@pytest.mark.parametrize("partition", [None, 0, 1])
-@pytest.mark.parametrize("is_recreated", [False, True])
-@on_virtual_time
-async def test_a_backup_without_the_snapshots_of_a_trimmed_channel_is_not_good(
-    is_recreated, partition, tmp_path
-):
-    async with database() as db:
-        rows = db.rows if partition is None else db.rows.partition(partition)
-        async with Rows().of(rows, db.saved, keep_snapshots=1, trim=True) as replica:
-            await write_round(db, "a", replica)
-            await replica.snapshot()
-        await back_up(db.store, tmp_path / "whole")
-        await db.store.delete_log("saved", force=True)
-        if is_recreated:
-            await db.store.create_log("saved")
-        with pytest.raises(wp.NotFound, match="incomplete: log 'saved' was deleted") as caught:
-            await back_up(db.store, tmp_path / "lacking")
-        *_, channel, subscription = str(caught.value).split("`")[1].split()
-        await (await db.client.open_channel(channel)).delete_subscription(subscription)
-        await back_up(db.store, tmp_path / "given up")
-
-
-@on_virtual_time
-async def test_a_backup_needs_no_snapshots_of_a_whole_channel_and_names_those_elsewhere(
-    tmp_path, caplog
-):
-    async with database() as db, wp.connect("memory://", runtime=VirtualRuntime()) as other:
-        await with_snapshots(db, "ab", trim=False)
-        await db.store.delete_log("saved", force=True)
-        await back_up(db.store, tmp_path / "untrimmed")
-        await db.rows.delete_subscription(HOLD)
-        db.saved = await other.create_log("far")
-        await with_snapshots(db, "cd")
-        await back_up(db.store, tmp_path / "trimmed")
-        assert "back up log 'far' of another store too" in caplog.text

@@ -3,32 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import astuple, replace
+from dataclasses import astuple
 
 import pytest
 from tests.unit.streaming.replicas.kit import (
-    HOLD,
     Pausing,
     Rows,
     damage,
     database,
     left_in,
+    listed,
     recovered,
     send,
-    served,
     stored_numbers,
     with_snapshots,
     write_round,
 )
-from tests.unit.streaming.replicas.test_snapshots import a_store, overtake
-from tests.unit.tools.backup.kit import back_up, restored
+from tests.unit.streaming.replicas.test_snapshots import overtake
 
 import woodpecker as wp
-from woodpecker.log.replicas.channel_snapshots import SnapshotLog
+from woodpecker.log.replicas.transfer import Draft, Fetched
 from woodpecker.log.rules.channel_snapshots import NOTHING, SnapshotPosition
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.client.read.consumer import Consumer
-from woodpecker.streaming.client.replicas.snapshots import Snapshots, needless_tombstones
+from woodpecker.streaming.client.replicas.progress import needless_tombstones
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests import ReadPoint
 from woodpecker.testing.virtual import on_virtual_time
@@ -124,7 +122,7 @@ async def test_a_replica_without_save_holds_nothing_and_takes_no_snapshot():
             async with opening as replica:
                 with pytest.raises(wp.InvalidRequest, match="needs save="):
                     await replica.snapshot()
-        assert await db.rows.subscriptions() == []
+        assert await db.rows.replicas() == []
 
 
 @on_virtual_time
@@ -155,8 +153,8 @@ async def test_a_snapshot_that_waits_for_a_function_that_then_fails_is_not_saved
         replica = await state.of(db.rows, db.saved)
         await (send(db.rows, "a") if function == "apply" else overtake(db, state))
         await has_begun.wait()
-        for number in await stored_numbers(db.saved):
-            await damage(db, number)
+        for number in await stored_numbers(db):
+            await damage(db, number, is_missing=True)
         with pytest.raises(wp.Closed, match="has stopped"):
             await replica.snapshot()
         with pytest.raises(KeyError):
@@ -169,7 +167,7 @@ async def test_a_state_that_was_only_loaded_replaces_its_damaged_snapshot():
     async with database() as db:
         await with_snapshots(db, "a", keep_snapshots=1)
         async with Rows().of(db.rows, db.saved) as replica:
-            await damage(db, 1)
+            await damage(db, 1, is_missing=True)
             await replica.snapshot()
         assert await recovered(db) == "a0 a1"
 
@@ -182,7 +180,7 @@ async def test_a_replica_that_is_behind_the_newest_snapshot_saves_only_after_it(
         (state := Rows()).of(db.rows, db.saved, snapshot_every=3) as replica,
     ):
         # Partition 0 stalls, as it would if only this replica could not reach its leader.
-        stalled = replica._reader._parts[0].deliveries.consumer
+        stalled = replica._progress.reader._parts[0].deliveries.consumer
         monkeypatch.setattr(Consumer, "take", lambda self: None if self is stalled else take(self))
         await with_snapshots(db, "a", trim=False)
         assert await saves_during(state, replica, db.rows.partition(1), 4) == []
@@ -212,69 +210,9 @@ async def test_a_snapshot_from_the_middle_of_the_last_list_does_not_stand_in_for
         assert (state.lists, state.saves) == ([["first"], ["a0", "last"]], 1)
 
 
-@pytest.mark.parametrize("step", ["upload", "swap"])
-@on_virtual_time
-async def test_a_saver_that_loses_to_an_older_state_saves_again(step, monkeypatch):
-    original = getattr(SnapshotLog, step)
-
-    async def slowly(*arguments):
-        monkeypatch.setattr(SnapshotLog, step, original)
-        await behind.snapshot()
-        return await original(*arguments)
-
-    async with database() as db, Rows().of(db.rows, db.saved) as ahead:
-        async with Rows().of(db.rows, db.saved) as behind:
-            await write_round(db, "a", behind)
-            for part in behind._reader._parts:
-                part.deliveries.consumer.on_change = lambda: None
-            await write_round(db, "b", ahead)
-            monkeypatch.setattr(SnapshotLog, step, slowly)
-            await ahead.snapshot()
-        assert await stored_numbers(db.saved) == [1, 2]
-        async with (later := Rows()).of(db.rows, db.saved):
-            assert (len(later.seen), later.lists) == (4, [])
-
-
-@on_virtual_time
-async def test_a_start_succeeds_while_the_snapshot_that_it_reads_is_replaced(monkeypatch):
-    head = SnapshotLog.head
-
-    async def slowly(*arguments):
-        monkeypatch.setattr(SnapshotLog, "head", head)
-        await with_snapshots(db, "b", keep_snapshots=1)
-        return await head(*arguments)
-
-    async with database() as db:
-        await with_snapshots(db, "a", keep_snapshots=1)
-        monkeypatch.setattr(SnapshotLog, "head", slowly)
-        assert await recovered(db) == "a0 a1 b0 b1"
-
-
-@on_virtual_time
-async def test_a_snapshot_brings_back_a_hold_that_was_deleted():
-    async with database() as db, Rows().of(db.rows, db.saved, keep_snapshots=1) as replica:
-        await write_round(db, "a", replica)
-        await db.rows.delete_subscription(HOLD)
-        await replica.snapshot()
-        await write_round(db, "b")
-        assert (await db.rows.lag(HOLD)).messages == 2
-
-
-@on_virtual_time
-async def test_a_saver_that_always_loses_gives_up_and_stays_usable(monkeypatch):
-    async def losing(*_):
-        return None
-
-    async with database() as db, Rows().of(db.rows, db.saved) as replica:
-        with monkeypatch.context() as patch, pytest.raises(wp.Conflict, match="saving first"):  # noqa: PT012  with the patch
-            patch.setattr(Snapshots, "store", losing)
-            await replica.snapshot()
-        await replica.snapshot()
-
-
 @on_virtual_time
 async def test_a_state_that_a_trim_has_passed_during_its_upload_is_not_listed(monkeypatch):
-    upload = SnapshotLog.upload
+    upload = Draft.upload
 
     async def slowly(*arguments):
         await write_round(db, "b", replica)
@@ -282,11 +220,11 @@ async def test_a_state_that_a_trim_has_passed_during_its_upload_is_not_listed(mo
         return await upload(*arguments)
 
     async with database() as db, Rows().of(db.rows, db.saved) as replica:
-        monkeypatch.setattr(SnapshotLog, "upload", slowly)
+        monkeypatch.setattr(Draft, "upload", slowly)
         await write_round(db, "a", replica)
-        with pytest.raises(wp.OutOfRange, match="cannot save its state"):
+        with pytest.raises(wp.OutOfRange, match="trimmed"):
             await replica.snapshot()
-        assert not (await db.saved.verify()).snapshots
+        assert await listed(db) == []
 
 
 @on_virtual_time
@@ -296,45 +234,7 @@ async def test_a_trim_spares_what_a_subscription_has_not_read():
         async with db.rows.subscribe("slow") as reader:
             await anext(reader)
         await with_snapshots(db, "a", keep_snapshots=1)
-        assert ((await db.rows.lag(HOLD)).messages, await left_in(db.rows)) == (0, "a0 unread")
-
-
-@pytest.mark.parametrize("grows_again", [False, True])
-@on_virtual_time
-async def test_a_snapshot_with_a_partition_that_a_restore_has_lost_is_not_loaded(
-    grows_again, tmp_path, caplog
-):
-    async with a_store() as store:
-        async with served(store) as db:
-            await with_snapshots(db, "a", trim=False)
-            await back_up(store, tmp_path)
-            await db.client.alter_channel("rows", partitions=3)
-            await with_snapshots(db, "x", trim=False)
-            saved = db.saved
-        async with restored(store, tmp_path) as copy, served(copy) as db:
-            db.saved = saved
-            if grows_again:
-                await asyncio.sleep(1)
-                await db.client.alter_channel("rows", partitions=3)
-            assert await recovered(db) == "a0 a1"
-    assert "snapshot 2 in log 'saved' does not fit" in caplog.text
-    assert grows_again or "it has 3 partitions" in caplog.text
-
-
-@pytest.mark.parametrize("field", ["created_tick", "vcid"])
-@on_virtual_time
-async def test_a_snapshot_of_another_partition_with_the_same_name_is_not_loaded(field, monkeypatch):
-    upload = SnapshotLog.upload
-
-    def foreign(log, owner, number, file, places, count):
-        other = replace(places[1], **{field: getattr(places[1], field) + 50})
-        return upload(log, owner, number, file, (places[0], other), count)
-
-    async with database() as db:
-        monkeypatch.setattr(SnapshotLog, "upload", foreign)
-        await with_snapshots(db, "a")
-        async with (state := Rows()).of(db.rows, db.saved):
-            assert (state.loads, sorted(state.seen)) == (0, ["a0", "a1"])
+        assert await left_in(db.rows) == "a0 unread"
 
 
 @on_virtual_time
@@ -365,12 +265,12 @@ async def test_a_replica_never_starts_from_the_snapshots_of_another_name_or_hand
 
 @on_virtual_time
 async def test_old_metadata_is_reported_and_not_taken_for_a_damaged_snapshot(monkeypatch):
-    async def stale(*_):
+    async def stale(*_, **__):
         raise StaleMetadata("the metadata is older than the data", where="etcd")
 
     async with database() as db:
         await with_snapshots(db, "a")
-        monkeypatch.setattr(SnapshotLog, "head", stale)
+        monkeypatch.setattr(Fetched, "begin", stale)
         with pytest.raises(StaleMetadata):
             await recovered(db)
 
@@ -392,26 +292,25 @@ def test_only_an_empty_state_does_without_the_tombstones_whose_values_are_gone_n
     assert needless_tombstones(place, point) == needless
 
 
+@pytest.mark.parametrize("in_log", [False, True])
+@pytest.mark.parametrize("error", [wp.Unavailable("no leader"), asyncio.CancelledError()])
 @on_virtual_time
-async def test_a_save_that_fails_after_its_upload_deletes_its_objects(monkeypatch):
-    async def unreachable(*_):
-        raise wp.Unavailable("no leader")
+async def test_a_save_that_fails_after_its_upload_leaves_no_object_and_no_lease(
+    error, in_log, monkeypatch
+):
+    upload = Draft.upload
 
-    async with database() as db, Rows().of(db.rows, db.saved) as replica:
+    async def failing(*arguments):
+        monkeypatch.undo()
+        await upload(*arguments)
+        assert await stored_numbers(db) == [1]
+        raise error
+
+    async with database(in_log=in_log) as db, Rows().of(db.rows, db.saved) as replica:
         await write_round(db, "a", replica)
-        monkeypatch.setattr(replica._leaders, "check", unreachable)
-        with pytest.raises(wp.Unavailable):
+        monkeypatch.setattr(Draft, "upload", failing)
+        with pytest.raises(type(error)):
             await replica.snapshot()
-        assert await db.saved.objects.list() == []
-
-
-@on_virtual_time
-async def test_no_consumer_can_acknowledge_what_the_snapshots_need():
-    async with database(1) as db:
-        async with Rows().of(db.rows, db.saved) as replica:
-            await replica.snapshot()
-        await send(db.rows, "after the snapshot")
-        with pytest.raises(wp.InvalidRequest, match="for a replica's snapshots"):
-            async with db.rows.subscribe(HOLD):
-                pass
-        assert (await db.rows.trim("latest")).held_by == HOLD
+        assert await stored_numbers(db) == []
+        async with asyncio.timeout(5):
+            await with_snapshots(db, "b")

@@ -19,13 +19,22 @@ from tests.unit.streaming.replicas.test_snapshots import a_store, overtake
 from tests.unit.tools.backup.kit import Address
 
 import woodpecker as wp
-from woodpecker.log.replicas.channel_snapshots import SnapshotLog
 from woodpecker.streaming.client.read.consumer import Consumer
 from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader
+from woodpecker.streaming.client.replicas.progress import Progress
+from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP
 from woodpecker.testing.virtual import on_virtual_time
 
 pytestmark = pytest.mark.usefixtures("no_threads")
+
+
+@pytest.fixture
+def questions(monkeypatch):
+    """The partitions whose leaders are asked about a position from now on."""
+    found, ask = [], Progress.verdict
+    monkeypatch.setattr(Progress, "verdict", lambda *given: found.append(given[1]) or ask(*given))
+    return found
 
 
 @pytest.fixture
@@ -44,16 +53,16 @@ async def is_any_fed(db, consumers):
 
 
 @on_virtual_time
-async def test_waiting_for_an_own_position_asks_no_leader(consumers):
+async def test_waiting_for_an_own_position_asks_no_leader(questions):
     async with database() as db, db.rows.replica(Rows().apply) as replica:
-        consumers.clear()
+        questions.clear()
         for number in range(2):
             written = await send(db.rows.partition(number), "a")
             for position in (written, replace(written, term=0).of(written.origin)):
                 await replica.wait_for(position)
             await replica.wait_for(written.of(replace(written.origin, vcid=0, created_tick=0)))
         await replica.wait_for(written.of(replica.positions[1].origin))
-        assert consumers == []
+        assert questions == []
 
 
 @pytest.mark.parametrize("field", ["vcid", "created_tick", "term"])
@@ -95,7 +104,7 @@ async def test_a_position_in_a_partition_that_is_not_read_yet_is_waited_for():
 
 
 @on_virtual_time
-async def test_a_doubtful_position_counts_once_the_leader_has_accepted_the_state(consumers):
+async def test_a_doubtful_position_counts_once_the_leader_has_accepted_the_state(questions):
     async def apply(messages):
         if messages[0].payload == b"b":
             with pytest.raises(wp.InvalidRequest, match="own function"):
@@ -105,9 +114,9 @@ async def test_a_doubtful_position_counts_once_the_leader_has_accepted_the_state
         await replica.wait_for(own := await send(db.rows, "a"))
         # Without a term, a later tick may mean that a restore has used this seq again.
         doubtful = replace(own, term=0, tick=own.tick + 10**9).of(own.origin)
-        consumers.clear()
+        questions.clear()
         await replica.wait_for(doubtful)
-        assert len(consumers) == 1
+        assert questions == [0]
         await replica.wait_for(await send(db.rows, "b"))
 
 
@@ -168,7 +177,7 @@ async def test_an_opening_that_is_given_up_leaves_nothing_running(step, consumer
         await write_round(db, "a")
         (state := Pausing()).running.clear()
         if step == "hold":
-            monkeypatch.setattr(SnapshotLog, "register", lambda *_: asyncio.sleep(100))
+            monkeypatch.setattr(Snapshots, "register", lambda *_: asyncio.sleep(100))
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(1):
                 await state.of(db.rows, db.saved)
@@ -274,7 +283,7 @@ async def test_only_an_opening_gives_up_on_snapshots_that_stay_unreachable(
             await overtake(db, state)
         else:
             await with_snapshots(db, "a")
-        monkeypatch.setattr(SnapshotLog, "kept", away)
+        monkeypatch.setattr(Snapshots, "begin_load", away)
         asyncio.get_running_loop().call_later(away_s, monkeypatch.undo)
         if recovers:
             async with replica if is_running else state.of(db.rows, db.saved) as replica:
@@ -292,7 +301,7 @@ async def test_a_position_that_no_leader_confirms_does_not_count_as_applied():
             own = await send(db.rows.partition(1), "a")
             replica = await (await client.open_channel("rows")).replica(Rows().apply)
         async with replica:
-            with pytest.raises(wp.Unavailable, match="has not answered"):
+            with pytest.raises(wp.Unavailable, match="not done within"):
                 await replica.wait_for(own.of(replace(own.origin, vcid=99)))
 
 

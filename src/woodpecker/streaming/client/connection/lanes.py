@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from woodpecker.errors import Closed
 from woodpecker.streaming.client.connection.lane_group import LaneGroup
 from woodpecker.streaming.client.environment import Environment
@@ -9,12 +11,16 @@ from woodpecker.streaming.client.queues.work_stream import WorkLane
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.write.produce_stream import ProduceLane
 
+if TYPE_CHECKING:
+    from woodpecker.streaming.client.replicas.reports import Reporter
+
 
 class Lanes:
     """The streams of one client, by pchannel."""
 
     def __init__(self, env: Environment) -> None:
         self.is_closed = False
+        self.reporter: Reporter | None = None  # the first replica creates it
         self._produce = LaneGroup(env, ProduceLane)
         self._consume = LaneGroup(env, ConsumeLane)
         self._consume_to_end = LaneGroup(env, ConsumeLane)
@@ -44,6 +50,8 @@ class Lanes:
         self.is_closed = True
         for group in (self._produce, self._consume, self._consume_to_end, self._work):
             await group.close()
+        if self.reporter is not None:
+            await self.reporter.close()
 
     def check(self) -> None:
         """Raise Closed if the client is closed."""

@@ -23,7 +23,7 @@ from woodpecker.streaming.client.read.consumer import Asked, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import Turns
-from woodpecker.streaming.core.channels.growth import Cuts, count_at, last_count, may_hand_out
+from woodpecker.streaming.core.channels.growth import count_at, last_count, may_hand_out
 from woodpecker.streaming.core.read import replica_order
 from woodpecker.streaming.core.read.replica_order import Barrier, End, Front, Fronts, rank
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Stop
@@ -299,10 +299,6 @@ class OrderedReader:
         """Return that of a partition, or 0 if its leader has not told it yet."""
         origin = self._parts[number].deliveries.consumer.origin
         return origin.created_tick if origin else 0
-
-    def cuts(self) -> list[Cuts]:
-        """Return those of each partition, as far as its leader has told them."""
-        return [part.deliveries.consumer.cuts for part in self._parts]
 
     async def close(self) -> None:
         """Stop reading."""

@@ -1,365 +1,241 @@
-"""Compares a replica's snapshots with its channel, lists new ones, and releases what they replace."""
+"""Asks the coordinator for one node's leases, and moves the snapshots that they cover."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import closing
-from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import replace
+from typing import TypeVar
 
-from woodpecker.base.runtime.retry import with_retries
-from woodpecker.base.runtime.waves import in_pool
-from woodpecker.errors import Corrupt, Fenced, InvalidRequest, OutOfRange, Unavailable
-from woodpecker.log.replicas.channel_snapshots import SnapshotLog
-from woodpecker.log.replicas.local_files import SnapshotFile
-from woodpecker.log.replicas.snapshot_checks import ADVICE
-from woodpecker.log.rules import channel_snapshots
-from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Owner, SnapshotPosition
-from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
-from woodpecker.log.rules.staleness import StaleMetadata
-from woodpecker.streaming.client.connection.failures import without_advice
-from woodpecker.streaming.client.connection.lanes import Lanes
+from woodpecker.errors import Conflict, WoodpeckerError
+from woodpecker.log.handle import environment_of
+from woodpecker.log.objects import LogObjects
+from woodpecker.log.replicas.places import LogPlace, Place
+from woodpecker.log.replicas.transfer import Draft, Fetched, Transfer
+from woodpecker.log.rules import snapshot_parts
+from woodpecker.log.rules.snapshot_parts import Contents, Form
+from woodpecker.log.upkeep import holds
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout
-from woodpecker.streaming.client.read.bounds import start_at, stop_at
-from woodpecker.streaming.client.replicas.ordered_reader import (
-    NOWHERE,
-    ReadPoints,
-    check_beginning,
-    open_partition,
+from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.replicas.member_place import MemberPlace
+from woodpecker.streaming.client.replicas.options import ReplicaOptions
+from woodpecker.streaming.client.replicas.progress import Places
+from woodpecker.streaming.client.replicas.reports import PARTING_S, node_name
+from woodpecker.streaming.core.replicas.garbage import FolderSweep, garbage
+from woodpecker.streaming.core.replicas.names import part_name
+from woodpecker.streaming.core.replicas.records import (
+    ADOPTED,
+    FILES,
+    STREAM,
+    SnapshotFolder,
+    SnapshotHead,
+    SnapshotObject,
 )
-from woodpecker.streaming.client.subscriptions.admin import (
-    RESET_TRIES,
-    SubscriptionAdmin,
-    create_everywhere,
+from woodpecker.streaming.core.replicas.rules import clipped
+from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests.replicas import (
+    GRANTED,
+    AbortSave,
+    BeginLoad,
+    BeginSave,
+    EndLoad,
+    FinishSave,
+    LoadBegun,
+    RegisterReplica,
+    ReplicaRef,
+    ReportDamage,
+    SaveBegun,
+    SaveEnded,
 )
-from woodpecker.streaming.client.trimming import trim
-from woodpecker.streaming.core.values import PartitionId, Position
-from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import ReadPoint
 
-T = TypeVar("T")
+Reply = TypeVar("Reply")
 
-Run = Callable[[Coroutine[Any, Any, Any]], Awaitable[Any]]
-"""Runs a call of the log's client on the event loop that this client belongs to."""
-
-# Only its text tells this refusal of ``core/read/start.py`` from that of a restore.
-_TRIMMED = "have expired or were trimmed"
+_FORMS: dict[str, Form] = {STREAM: "stream", FILES: "files", ADOPTED: "parts"}
 
 _log = logging.getLogger("woodpecker.replica")
 
 
-class Survey(NamedTuple):
-    """A list, its newest valid snapshot, and what is wrong with each one that is newer."""
-
-    kept: Kept
-    newest: Head | None
-    faults: dict[StoredSnapshot, Corrupt | OutOfRange]
-
-
-async def run_here(work: Coroutine[Any, Any, T]) -> T:
-    """The ``Run`` for a log whose client belongs to the replica's own event loop."""
-    return await work
-
-
-def position_of(position: SnapshotPosition, number: int) -> Position:
-    """Return the position at which a snapshot is continued in the partition with this number."""
-    origin = PartitionId(position.vcid, number, position.created_tick)
-    return Position(position.seq, position.index, position.tick, position.low, position.term).of(
-        origin
-    )
-
-
-def snapshot_position(
-    at: Position, origin: PartitionId, tombstones: tuple[int, int]
-) -> SnapshotPosition:
-    """Return what a snapshot stores of a position."""
-    fields = at.seq, at.index, at.tick, at.low, at.term
-    return SnapshotPosition(*fields, origin.vcid, origin.created_tick, tombstones)
-
-
-def needless_tombstones(position: SnapshotPosition, point: ReadPoint) -> tuple[int, int]:
-    """Return below where a state that begins at a position, after a read point, needs none [C883]."""
-    if position != NOTHING:
-        return position.tombstones_end
-    return max(_pair(point.tombstones_end), _pair(point.clean_end))
-
-
-def _pair(position: Position | None) -> tuple[int, int]:
-    return (0, 0) if position is None else (position.seq, position.index)
-
-
-class ChannelCheck:
-    """Asks the leaders whether they can continue a state."""
-
-    def __init__(self, lanes: Lanes, layout: Layout, read_points: ReadPoints) -> None:
-        self.lanes = lanes
-        self.layout = layout
-        self._read_points = read_points
-
-    async def check(
-        self, positions: Sequence[SnapshotPosition], points: Sequence[ReadPoint] = ()
-    ) -> None:
-        """Raise OutOfRange unless the channel has all that is in a state, or all that follows it.
-
-        Args:
-            points: read points that were taken after the state was found, if the caller has any.
-        Raises: InvalidRequest, Unavailable, NotFound.
-        """
-        layout = self.layout
-        if len(positions) > len(layout.partitions):
-            layout.doubt()
-        points = points or await self._read_points()
-        if len(positions) > len(points):
-            raise OutOfRange(
-                f"it has {len(positions)} partitions, and the channel was restored with {len(points)}"
-            )
-
-        async def check_one(number: int) -> None:
-            info, point = layout.partitions[number], points[number]
-            position = positions[number] if number < len(positions) else NOTHING
-            if position != NOTHING and position.created_tick != point.created_tick:
-                raise OutOfRange(f"it was made of another partition with the name {info.name!r}")
-            try:
-                await self.try_start(info, position_of(position, number + layout.first_number))
-            except InvalidRequest as error:
-                if position.vcid in (0, info.vcid):
-                    raise
-                raise OutOfRange(f"it was made of another copy of {info.name!r}") from error
-            removed_end = _pair(point.tombstones_end)
-            if position != NOTHING and channel_snapshots.lacks_tombstone(position, removed_end):
-                raise OutOfRange(
-                    f"compaction has removed tombstones of {info.name!r} that it lacks"
-                )
-
-        await in_pool(check_one, range(len(points)), REFRESHES_AT_ONCE)
-
-    async def check_position(self, number: int, position: Position) -> None:
-        """Raise InvalidRequest or OutOfRange unless a partition has, or once had, a position."""
-        info = self.layout.partitions[number]
-        try:
-            await self.try_start(info, position)
-        except OutOfRange as error:
-            if _TRIMMED not in str(error):
-                raise OutOfRange(f"channel {info.name!r}: {without_advice(error)}") from error
-
-    async def try_start(self, info: ChannelInfo, position: Position) -> None:
-        """Raise what the leader answers if a reader cannot continue at a position."""
-        with closing(open_partition(self.lanes, info, position, stop_at(NOWHERE))) as deliveries:
-            try:
-                async with asyncio.timeout(self.layout.timeout_s):
-                    await deliveries.next()
-            except TimeoutError:
-                raise Unavailable(
-                    f"channel {info.name!r} has not answered for {self.layout.timeout_s:g} s: "
-                    "check the service with `woodpecker status`"
-                ) from None
-            check_beginning(deliveries, info)
-
-
 class Snapshots:
-    """The snapshots of the replicas with one name. Every method can raise Unavailable."""
+    """The snapshots of one name, as one open replica sees them. Its calls can raise Unavailable.
+
+    Attributes:
+        loading: the name for which it has a loader's lease, or "", and the snapshot's number, or 0.
+        saving: its saver's lease.
+    """
 
     def __init__(
-        self, env: Environment, channel: ChannelCheck, log: SnapshotLog, run: Run, owner: Owner
+        self, env: Environment, layout: Layout, name: str, options: ReplicaOptions, what: str
     ) -> None:
-        self.owner = owner
+        first = layout.first
+        self.ref = ReplicaRef(
+            channel=first.name, name=name, vcid=first.vcid, is_whole=layout.is_whole
+        )
+        self.session = env.runtime.token()
+        self.transfer = Transfer(env.runtime, options.folder)
+        self.loading = "", 0
+        self.saving: SaveBegun | None = None
         self._env = env
-        self._channel = channel
-        self._layout = channel.layout
-        self._log = log
-        self._run = run
-        self._subscription = owner.subscription_in(log.name)
+        self._options = options
+        self._log = options.snapshots
+        self._what = what
 
-    def _call(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
-        return self._run(work)
+    async def _ask(self, request: Request[Reply], *, changes: bool = False) -> Reply:
+        return await ask_coordinator(self._env, request, self._what, changes=changes)
 
-    # --- looking and loading ---
+    def _place(self, name: str, folder: SnapshotFolder) -> Place:
+        # A log in another store may have been restored under another name.
+        if (log := self._log) is not None and (folder.store or self._is_own(folder)):
+            env, run = environment_of(log), self._options.run
+            return LogPlace(env, log.name, log.log_id, folder.prefix, run)
+        ref = self.ref
+        return MemberPlace(
+            self._env, channel=ref.channel, vcid=ref.vcid, replica=name, is_whole=ref.is_whole,
+            prefix=folder.prefix, log=folder.log,
+        )  # fmt: skip
 
-    async def newest_unchecked(self) -> Head | None:
-        """Return the head of the newest listed snapshot, unless there is none or it is damaged."""
-        for snapshot in (await self._call(self._log.kept(self.owner)))[:1]:
-            return await self._call(self._log.head_if_intact(self.owner, snapshot))
+    def _is_own(self, folder: SnapshotFolder) -> bool:
+        """Whether a folder is known to be in ``snapshots=``, and not in a copy or a namesake."""
+        log = self._log
+        return (
+            log is not None
+            and folder.log == log.name
+            and folder.store in ("", clipped(environment_of(log).url))
+        )
+
+    # --- loading ---
+
+    async def begin_load(
+        self, name: str, skip: Sequence[int], until_us: int, until: Places
+    ) -> LoadBegun:
+        """Find the newest snapshot of a name that fits, and hold it and all later messages."""
+        if self.loading[0] != name:
+            await self.end_load()
+        ref = replace(self.ref, name=name)
+        begun = await self._ask(
+            BeginLoad(replica=ref, session=self.session, skip=skip, until_us=until_us, until=until)
+        )
+        self.loading = name, begun.head.number if begun.head else 0
+        return begun
+
+    async def end_load(self) -> None:
+        """Give up the loader's lease. If that fails, it expires."""
+        (name, _), self.loading = self.loading, ("", 0)
+        if name:
+            await self._part_with(
+                EndLoad(replica=replace(self.ref, name=name), session=self.session)
+            )
+
+    def why_unreadable(self, head: SnapshotHead) -> str | None:
+        """Return why this node cannot fetch a snapshot, or None if it can try."""
+        if head.form not in _FORMS:
+            return "was saved by a newer version of Woodpecker"
+        if (folder := head.folder).store and self._log is None:
+            return f"is in the log {folder.log!r} of {folder.store}, so pass that log as snapshots="
         return None
 
-    async def survey(self, earlier: Survey | None = None) -> Survey:
-        """Find the newest valid snapshot. The result of an ``earlier`` survey counts while its list does."""
-        return await self._survey(self.owner, None, earlier)
+    def fetch(
+        self, head: SnapshotHead, named: str, *, streams: bool
+    ) -> AbstractAsyncContextManager[Fetched]:
+        """Download a snapshot. See ``Transfer.fetch``."""
+        place = self._place(head.replica, head.folder)
+        return self.transfer.fetch(place, _contents(head), named, streams=streams)
 
-    async def find_start(self, file: SnapshotFile) -> Survey:
-        """Write the newest valid snapshot to a file.
-
-        A channel that was restored under a new name uses those of its original at first.
-        """
-        found = await self._survey(self.owner, file, None)
-        if not found.kept:
-            wanted = self.owner.replica, self.owner.created_tick, self._layout.is_whole
-            for listing in await self._call(self._log.listings()):
-                if (
-                    listing.owner.replica,
-                    listing.owner.created_tick,
-                    listing.owner.is_whole,
-                ) == wanted:
-                    found = await self._survey(listing.owner, file, None)
-                    if found.newest is not None:
-                        break
-        return found
-
-    async def _survey(
-        self, owner: Owner, file: SnapshotFile | None, found: Survey | None
-    ) -> Survey:
-        # A saver may replace the snapshots, delete them and trim while they are being examined.
-        while True:
-            kept = await self._call(self._log.kept(owner))
-            if found is not None and found.kept == kept:
-                return found
-            found = await self._examine(owner, kept, file)
-            if not found.faults:
-                return found
-
-    async def _examine(self, owner: Owner, kept: Kept, file: SnapshotFile | None) -> Survey:
-        faults: dict[StoredSnapshot, Corrupt | OutOfRange] = {}
-        for snapshot in kept:
-            try:
-                head = await self._call(self._log.head(owner, snapshot))
-                await self._channel.check(head.places)
-                await self._call(self._log.download(head, file))
-            except StaleMetadata:
-                raise
-            except (Corrupt, OutOfRange) as error:
-                faults[snapshot] = error
-            else:
-                return Survey(kept, head, faults)
-        return Survey(kept, None, faults)
-
-    def warn_of(self, found: Survey) -> None:
-        """Log why the newest snapshots were passed over."""
-        for fault in self._faults_in(found):
-            _log.warning("%s: %s; it starts from an earlier state instead", self.owner, fault)
-
-    def lost(self, found: Survey, gap: OutOfRange) -> Corrupt | OutOfRange:
-        """Return the error for a state that neither a snapshot nor the channel can provide."""
-        faults = self._faults_in(found) or [f"log {self._log.name!r} has no snapshot of it"]
-        advice = ADVICE if found.kept else f"check the replica's name, {ADVICE}"
-        text = (
-            f"{self.owner} cannot start: {'; '.join([without_advice(gap), *faults])}: {advice}. "
-            "If the channel was restored, restore that log from the same backup under another "
-            f"name (`--log {self._log.name}=NEW`), and pass the copy as snapshots="
-        )
-        damage = next(
-            (fault for fault in found.faults.values() if isinstance(fault, Corrupt)), None
-        )
-        if damage is not None:
-            return Corrupt(text, where=damage.where)
-        return OutOfRange(text, earliest=gap.earliest)
-
-    def _faults_in(self, found: Survey) -> list[str]:
-        return [
-            f"snapshot {snapshot.seq} in log {self._log.name!r} "
-            + (
-                f"is damaged ({error})"
-                if isinstance(error, Corrupt)
-                else f"does not fit the channel ({without_advice(error)})"
+    async def report_damage(self, head: SnapshotHead, problem: str) -> None:
+        """Have the next save replace a snapshot, if this user may."""
+        if not head.folder.store or self._is_own(head.folder):
+            ref = replace(self.ref, name=head.replica)
+            await self._part_with(
+                ReportDamage(replica=ref, number=head.number, token=head.token, problem=problem)
             )
-            for snapshot, error in found.faults.items()
-        ]
+
+    async def _part_with(self, request: Request[Reply]) -> Reply | None:
+        """Send a request whose loss only delays something, and do not wait long for the reply."""
+        with suppress(TimeoutError, WoodpeckerError):
+            async with asyncio.timeout(PARTING_S):
+                return await self._ask(request)
+        return None
 
     # --- saving ---
 
-    async def hold(self, *, trims: bool) -> None:
-        """Create the subscription and the list if they are missing.
+    async def register(self) -> None:
+        """Have the channel keep its messages for this name. Raises: InvalidRequest."""
+        await self._ask(RegisterReplica(replica=self.ref, keep=self._options.keep))
 
-        Raises: InvalidRequest: the replica ``trims``, and the channel's leader would refuse that.
-        """
-        if trims:
-            await self._check_trim()
-        await self._call(self._log.register(self.owner))
-        if self._layout.is_first_alone:
-            await self._layout.confine(self._subscription)
-        await create_everywhere(self._layout, self._admin, self._subscription)
+    async def begin_save(self, known: int, applied: Places) -> SaveBegun:
+        """Ask for the saver's lease. The arguments are those of ``BeginSave``."""
+        request = BeginSave(
+            replica=self.ref, session=self.session, node=node_name(self._env),
+            keep=self._options.keep, known=known, applied=applied,
+        )  # fmt: skip
+        if (log := self._log) is not None:
+            store = environment_of(log).url
+            request = replace(request, log=log.name, log_id=log.log_id, store=store)
+        begun = await self._ask(request)
+        self.saving = begun if begun.outcome == GRANTED else None
+        return begun
 
-    async def _check_trim(self) -> None:
-        # Nothing lies below seq 0, so the leader only checks the request.
+    def lose_save(self, number: int) -> None:
+        """Stop uploading, because the service will not list this save."""
+        if self.saving is not None and self.saving.number == number:
+            self.saving = None
+
+    async def store(self, lease: SaveBegun, draft: Draft, places: Places, count: int) -> SaveEnded:
+        """Upload a snapshot, and ask the service to list it. Raises: Conflict: the lease has ended."""
+
+        def name_of(counter: int) -> str:
+            if self.saving is not lease:
+                raise Conflict(f"{self._what}: its lease ended during the upload; try again")
+            return part_name(lease.number, lease.token, counter)
+
+        is_usable = lease.base is not None and lease.base.form in _FORMS
+        base = _contents(lease.base) if lease.base and is_usable else None
+        contents = await draft.upload(self._place(self.ref.name, lease.folder), name_of, base)
+        objects = [
+            SnapshotObject(name=o.name, size=o.size_bytes, digest=o.digest)
+            for o in contents.objects
+        ]
+        request = FinishSave(
+            replica=self.ref, number=lease.number, token=lease.token, positions=places,
+            messages=count, size=contents.size_bytes, form=contents.form,
+            objects=objects, root=contents.root,
+        )  # fmt: skip
+        ended = await self._ask(request, changes=True)
+        self.saving = None
+        await self._sweep(ended.sweeps)
+        return ended
+
+    async def abort_save(self) -> None:
+        """Give up the saver's lease, if it has one. If that fails, the lease expires."""
+        lease, self.saving = self.saving, None
+        if lease is not None:
+            request = AbortSave(replica=self.ref, number=lease.number, token=lease.token)
+            if (ended := await self._part_with(request)) is not None:
+                await self._sweep(ended.sweeps)
+
+    async def _sweep(self, sweeps: Sequence[FolderSweep]) -> None:
+        """Delete the garbage in a log that the service cannot reach. The next save does so again."""
         try:
-            await self._admin(self._layout.first).trim(0)
-        except InvalidRequest as error:
-            error.add_note(f"{self.owner} cannot be opened with trim=True")
-            raise
+            for sweep in sweeps:
+                if self._is_own(sweep.folder):
+                    await self._options.run(self._delete_garbage(sweep))
+        except WoodpeckerError as error:
+            _log.warning("%s could not delete its old snapshots: %s", self._what, error)
 
-    async def store(
-        self,
-        found: Survey,
-        file: SnapshotFile,
-        positions: tuple[SnapshotPosition, ...],
-        count: int,
-        keep: int,
-    ) -> Head | None:
-        """Upload a snapshot and list it, or return None if another has made it useless [C850]."""
-        number = channel_snapshots.next_number(found.kept)
-        head = await self._call(self._log.upload(self.owner, number, file, positions, count))
-        may_be_listed = False
-        try:
-            if not await self._still_fits(positions, found):
-                return None
-            while True:
-                found = await self.survey(earlier=found)
-                if may_be_listed := head.snapshot in found.kept:
-                    return head
-                newest = found.newest.places if found.newest else ()
-                kept = channel_snapshots.listed(found.kept, head, keep, found.faults, newest)
-                if kept is None:
-                    return None
-                may_be_listed = True
-                if await self._call(self._log.swap(self.owner, found.kept, kept)):
-                    return head
-        finally:
-            if not may_be_listed:
-                await self._call(self._log.discard(head))
+    async def _delete_garbage(self, sweep: FolderSweep) -> None:
+        assert self._log is not None
+        env, log_id = environment_of(self._log), self._log.log_id
+        objects = LogObjects(env, self._log.name, log_id)
+        doomed = garbage(sweep, (obj.name for obj in await objects.list(sweep.folder.prefix)))
+        if doomed and not await holds.is_held(env, log_id):
+            await objects.delete(*doomed)
 
-    async def _still_fits(self, positions: tuple[SnapshotPosition, ...], found: Survey) -> bool:
-        """Whether the channel continues a state. Raises: OutOfRange, unless a newer one is saved."""
-        # The replica may not have noticed yet that a trim or a restore has cut off its state.
-        try:
-            await self._channel.check(positions)
-        except OutOfRange as error:
-            # Another replica may have saved and trimmed during the upload.
-            later = (await self.survey(earlier=found)).newest
-            if later is not None and not channel_snapshots.covers(positions, later.places):
-                return False
-            text = f"{self.owner} cannot save its state: {without_advice(error)}"
-            raise OutOfRange(text, earliest=error.earliest) from error
-        return True
 
-    async def release(self, keep: int, *, trims: bool) -> None:
-        """Give up the messages and objects that the listed snapshots do not need [C851, C852]."""
-        kept = await self._call(self._log.kept(self.owner))
-        if await self._call(self._log.is_held()):
-            return
-        head = None
-        if (oldest := channel_snapshots.released_to(kept, keep)) is not None:
-            # If it is damaged, the next snapshot evicts it.
-            head = await self._call(self._log.head_if_intact(self.owner, oldest))
-        # This comes first, so that a repair can tell an old list by its missing objects.
-        await self._call(self._log.delete_garbage(self.owner, kept))
-        # Another replica may have listed it, and know of more partitions.
-        if head is not None and len(head.places) <= len(self._layout.partitions):
-            moved = [pair for pair in enumerate(head.places) if pair[1] != NOTHING]
-            await in_pool(lambda pair: self._release(*pair, trims=trims), moved, REFRESHES_AT_ONCE)
-
-    async def _release(self, number: int, saved: SnapshotPosition, *, trims: bool) -> None:
-        admin = self._admin(self._layout.partitions[number])
-        position = position_of(saved, number + self._layout.first_number)
-        moving = partial(self._move, admin, position)
-        await with_retries(self._env.runtime, moving, Fenced, tries=RESET_TRIES)
-        if trims:
-            await trim(admin, start_at(position), dry_run=False, force=False, count_for_s=0)
-
-    async def _move(self, admin: SubscriptionAdmin, position: Position) -> None:
-        state = await admin.state(self._subscription, create=True)
-        if position > state.done:
-            await admin.commit(state, position)
-
-    def _admin(self, info: ChannelInfo) -> SubscriptionAdmin:
-        return SubscriptionAdmin(self._env, self._channel.lanes.consume(info.pchannel), info)
+def _contents(head: SnapshotHead) -> Contents:
+    objects = tuple(
+        snapshot_parts.SnapshotObject(name=obj.name, size_bytes=obj.size, digest=obj.digest)
+        for obj in head.objects
+    )
+    return Contents(form=_FORMS[head.form], root=head.root, size_bytes=head.size, objects=objects)

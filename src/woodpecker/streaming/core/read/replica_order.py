@@ -14,8 +14,6 @@
   growth will leave a cut, for as long as no cut names more partitions than the replica reads.
 - [C1181] A replica that ends in the past applies a batch, a transaction or a barrier wholly or not at
   all. If any copy of a barrier lies beyond the end, its other partitions end before it.
-- [C1182] A bookmark passes a cut without a message only once all partitions have passed it. Otherwise
-  it would be current in a key's new partition, and lack that key's last writes in its old one.
 """
 
 from __future__ import annotations
@@ -27,7 +25,6 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.channels.growth import Cuts, count_at
 from woodpecker.streaming.core.values import Position
 
 TICK_BITS = 64
@@ -121,26 +118,6 @@ def is_at_end(count: int, ended: AbstractSet[int], stopped: Stopped) -> bool:
         return False
     one_of_each = {barrier.id: number for number, barrier in stopped.items()}
     return not any(ended.isdisjoint(awaited(number, stopped)) for number in one_of_each.values())
-
-
-def held_at_cuts(
-    positions: Sequence[Position], applied: Sequence[Position], cuts: Sequence[Cuts]
-) -> list[Position]:
-    """Return the positions for a bookmark or a snapshot [C1182].
-
-    Args:
-        applied: where the last applied message of each partition ends.
-    """
-    counts = [count_at(own, at.seq) for own, at in zip(cuts, positions, strict=False)]
-    least, held = min([*counts, len(positions)]), list(positions)
-    for number, count in enumerate(counts):
-        if count > least:
-            seq = next(cut.seq for cut in cuts[number] if cut.count > least)
-            at = positions[number]
-            held[number] = max(
-                applied[number], Position(seq, 0, at.tick, min(at.low, seq), at.term)
-            )
-    return held
 
 
 def has_grown(first_partitions: int, created_ticks: Sequence[int]) -> bool:

@@ -1,0 +1,206 @@
+"""Where a replica's state stands in its channel, and what the leaders say about such a place."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import replace
+from functools import partial
+
+from woodpecker.base.runtime.shared import SharedQuestions
+from woodpecker.base.runtime.waves import in_pool, together
+from woodpecker.errors import InvalidRequest, OutOfRange
+from woodpecker.log.rules.channel_snapshots import NOTHING, SnapshotPosition
+from woodpecker.streaming.client.connection.lanes import Lanes
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout, origin_of
+from woodpecker.streaming.client.read.verdicts import error_of, verdicts
+from woodpecker.streaming.client.replicas.ordered_reader import NOWHERE, OrderedReader, Step
+from woodpecker.streaming.core.bookmarks import bookmark_of
+from woodpecker.streaming.core.read.replica_order import End
+from woodpecker.streaming.core.values import PartitionId, Position
+from woodpecker.streaming.requests import ReadPoint
+from woodpecker.streaming.requests.holds import Fit, PositionVerdict, StatePosition
+
+Places = Sequence[SnapshotPosition]
+"""Where a state stands in the first partitions of a handle. It has nothing of any others."""
+
+_GRAVITY = Fit.CONTINUES, Fit.LACKS_TOMBSTONE, Fit.TRIMMED, Fit.CUT_OFF, Fit.FOREIGN
+
+
+def position_of(place: SnapshotPosition, number: int) -> Position:
+    """Return the position at which a state is continued in the partition with this number."""
+    origin = PartitionId(place.vcid, number, place.created_tick)
+    return Position(place.seq, place.index, place.tick, place.low, place.term).of(origin)
+
+
+def place_of(at: Position, tombstones: tuple[int, int] = (0, 0)) -> SnapshotPosition:
+    """Return what a snapshot stores of a position."""
+    origin, fields = at.origin or PartitionId(0), (at.seq, at.index, at.tick, at.low, at.term)
+    return SnapshotPosition(*fields, origin.vcid, origin.created_tick, tombstones)
+
+
+def needless_tombstones(place: SnapshotPosition, point: ReadPoint) -> tuple[int, int]:
+    """Return below where a state that begins at a place, after a read point, needs none [C883]."""
+    if place != NOTHING:
+        return place.tombstones_end
+    ends = point.tombstones_end or NOWHERE, point.clean_end or NOWHERE
+    return max((end.seq, end.index) for end in ends)
+
+
+class Progress:
+    """The place of one replica's state. Partitions go by their index in the handle.
+
+    Attributes:
+        reader: None while the state is being replaced.
+        positions: the state has all messages below them. Most have no origin.
+        applied: where the last applied message of each partition ends, or where the state began.
+        count: of the messages in the state.
+        read_points: returns one for each partition, taken after the call has begun.
+    """
+
+    def __init__(self, env: Environment, lanes: Lanes, layout: Layout) -> None:
+        self.layout = layout
+        self.reader: OrderedReader | None = None
+        self.positions: list[Position] = []
+        self.applied: dict[int, Position] = {}
+        self.count = 0
+        self.read_points = partial(SharedQuestions(env.runtime, self._ask_read_points), None)
+        self._env = env
+        self._lanes = lanes
+        self._created_ticks: list[int] = []
+        self._tombstones: Sequence[tuple[int, int]] = ()  # as in ``SnapshotPosition``
+
+    def origin(self, number: int) -> PartitionId:
+        """Return the identity of a partition, as far as it is known."""
+        known = self._created_ticks
+        tick = known[number] if number < len(known) else 0
+        if not tick and self.reader is not None and number < len(self.positions):
+            tick = self.reader.created_tick(number)
+        return replace(origin_of(self.layout.partitions[number]), created_tick=tick)
+
+    def positions_of(self, places: Places) -> list[Position]:
+        """Return the positions at which a state is continued."""
+        return [position_of(place, at) for at, place in enumerate(places, self.layout.first_number)]
+
+    # --- moving ---
+
+    def begin_at(
+        self,
+        places: Places,
+        count: int,
+        points: Sequence[ReadPoint],
+        until: Sequence[End] | None,
+        *,
+        skipped: Collection[int],
+        accepts_growth: bool,
+    ) -> None:
+        """Read on from a state. The read points must have been taken before its places were checked."""
+        positions, known = self.positions_of(places), dict(enumerate(places))
+        self._tombstones = [
+            needless_tombstones(known.get(at, NOTHING), point) for at, point in enumerate(points)
+        ]
+        self.reader = OrderedReader(
+            self._env, self._lanes, self.layout, positions, self._created_ticks, self._tombstones,
+            self.read_points, {*skipped}, accepts_growth=accepts_growth, until=until,
+        )  # fmt: skip
+        self.positions, self.applied = self.reader.positions, dict(enumerate(positions))
+        self.count = count
+
+    def note_applied(self, step: Step) -> None:
+        """Count the messages of a step."""
+        self.count += len(step.messages)
+        # A list of one partition may be followed by a stretch without messages.
+        last = step.messages[-1].position.after()
+        self.applied.update(step.moves if len(step.moves) > 1 else dict.fromkeys(step.moves, last))
+
+    async def stop_reading(self) -> None:
+        """Close the reader, and keep its positions."""
+        reader, self.reader = self.reader, None
+        if reader is not None:
+            await reader.close()
+
+    # --- describing ---
+
+    def bookmark(self) -> str:
+        """Return that of the state, or "" if there is none yet."""
+        return self.bookmark_after(Step([], {}))() if self.positions else ""
+
+    def bookmark_after(self, step: Step) -> Callable[[], str]:
+        """Return what computes the bookmark of the state after a step, at any later time."""
+        before, tombstones = [*self.positions], self._tombstones
+        count = self.count + len(step.messages)
+
+        def compute() -> str:
+            ends = (max(old, step.moves.get(at, old)) for at, old in enumerate(before))
+            return bookmark_of(self.with_origins(ends), tombstones, count)
+
+        return compute
+
+    def with_origins(self, positions: Iterable[Position]) -> list[Position]:
+        """Return a position for each partition, as users get them."""
+        return [position.of(self.origin(at)) for at, position in enumerate(positions)]
+
+    def places(self) -> tuple[SnapshotPosition, ...]:
+        """Return those for a snapshot of the state."""
+        return self._places(self.positions)
+
+    def applied_places(self) -> tuple[SnapshotPosition, ...]:
+        """Return the lowest places at which a snapshot has all that the state has."""
+        return self._places(self.applied.get(at, NOWHERE) for at in range(len(self.positions)))
+
+    def _places(self, positions: Iterable[Position]) -> tuple[SnapshotPosition, ...]:
+        removed, ends = dict(enumerate(self._tombstones)), self.with_origins(positions)
+        return tuple(place_of(end, removed.get(at, (0, 0))) for at, end in enumerate(ends))
+
+    # --- asking the leaders ---
+
+    async def _ask_read_points(self, _: None) -> list[ReadPoint]:
+        """Ask the coordinator for added partitions, and the known leaders at the same time."""
+        layout = self.layout
+        ask = partial(in_pool, layout.read_point, most=REFRESHES_AT_ONCE)
+        points: list[ReadPoint] = []
+
+        async def ask_leaders() -> None:
+            points.extend(await ask(layout.partitions))
+
+        await together(lambda work: work(), (ask_leaders, layout.confirmed))
+        while len(points) < len(layout.partitions):
+            points += await ask(layout.partitions[len(points) :])
+        self._created_ticks += [point.created_tick for point in points[len(self._created_ticks) :]]
+        return points
+
+    async def verdict(self, number: int, place: SnapshotPosition) -> PositionVerdict:
+        """Ask whether a partition can continue a state. Raises: Unavailable, NotFound."""
+        position = position_of(place, number + self.layout.first_number)
+        needless = None if place == NOTHING else Position(*place.tombstones_end)
+        state = StatePosition(position=position, origin=position.origin, tombstones_end=needless)
+        (verdict,) = await verdicts(self.layout, self.layout.partitions[number], [state])
+        return verdict
+
+    async def verdicts(self, places: Places) -> list[PositionVerdict]:
+        """Ask that of every partition."""
+        known, numbers = dict(enumerate(places)), range(len(self.layout.partitions))
+        return await in_pool(
+            lambda at: self.verdict(at, known.get(at, NOTHING)), numbers, REFRESHES_AT_ONCE
+        )
+
+    def gap_in(self, found: Sequence[PositionVerdict]) -> OutOfRange | None:
+        """Return why the channel cannot continue a state with these verdicts, or None if it can."""
+        worst = max(range(len(found)), key=lambda at: _GRAVITY.index(found[at].fit))
+        if found[worst].fit is Fit.CONTINUES:
+            return None
+        return error_of(found[worst], self.layout.partitions[worst])
+
+    async def check_history(self, positions: Iterable[tuple[int, Position]]) -> None:
+        """Raise unless the partitions have these positions, or once had them.
+
+        Raises: InvalidRequest: one is of another channel. OutOfRange: a restore has cut it off.
+        """
+
+        async def check(numbered: tuple[int, Position]) -> None:
+            number, position = numbered
+            if not (verdict := await self.verdict(number, place_of(position))).is_in_history:
+                error = error_of(verdict, self.layout.partitions[number])
+                raise InvalidRequest(str(error)) if verdict.fit is Fit.FOREIGN else error
+
+        await in_pool(check, list(positions), REFRESHES_AT_ONCE)
