@@ -72,8 +72,12 @@ class ReplicaOptions:
         if self.seed is not None and check_name(self.seed, "replica") == self.name:
             raise InvalidRequest(f"seed={self.seed!r} is the replica's own name: give another's")
         if self.until is not None:
-            given = {"save": functions.save, "checkpoint": functions.checkpoint}
-            names = [name for name, value in (given | {"resume": self.resume}).items() if value]
+            given = {
+                "save": functions.save,
+                "checkpoint": functions.checkpoint,
+                "resume": self.resume,
+            }
+            names = [name for name, value in given.items() if value is not None]
             for name in names + self.for_saving:
                 raise InvalidRequest(
                     f"until= builds a state of the past from nothing, and never saves it: leave "
