@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from woodpecker import blocking
 from woodpecker.base.runtime.portal import Portal
@@ -12,12 +11,9 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.log.handle import Log
 from woodpecker.log.replicas.places import Run, run_here
 from woodpecker.streaming.client.replicas import replica
+from woodpecker.streaming.client.replicas.transacting import Writes
+from woodpecker.streaming.client.write.conditions import Reads
 from woodpecker.streaming.core.values import Position
-
-if TYPE_CHECKING:
-    from woodpecker.blocking.streaming import Producer
-    from woodpecker.streaming.client.replicas.transacting import Writes
-    from woodpecker.streaming.client.write.conditions import Reads
 
 
 def log_and_runner(log: blocking.Log | None) -> tuple[Log | None, Run]:
@@ -68,7 +64,7 @@ class ChannelReplica(Shown, Handle):
 
     def transact(
         self,
-        producer: Producer,
+        producer: blocking.streaming.Producer,
         keys: Reads,
         function: Callable[[], Writes],
         *,

@@ -16,7 +16,7 @@ from woodpecker.cli.common.cutting import Lines
 from woodpecker.cli.common.documents import Document, Documents, documents_in
 from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.common.formats import MessageFormat
-from woodpecker.cli.common.output import counted, warn
+from woodpecker.cli.common.output import bytes_text, counted, warn
 from woodpecker.cli.common.sources import Source
 from woodpecker.errors import InvalidRequest, Overloaded, WoodpeckerError
 from woodpecker.log.entry import Entry
@@ -224,9 +224,10 @@ async def _batch(
         size_bytes += sum(len(message.payload) for message in messages)
         if size_bytes > settings.batch_max_bytes or len(batch) > settings.batch_max_messages:
             raise InvalidRequest(
-                f"--unchanged-since sends one batch of at most {settings.batch_max_messages} "
-                f"messages and {settings.batch_max_bytes} bytes, and the input is larger. Nothing "
-                "was sent: divide it by key"
+                "--unchanged-since sends one batch of at most "
+                f"{counted(settings.batch_max_messages, 'message')} and "
+                f"{bytes_text(settings.batch_max_bytes)}, and the input is larger. Nothing was "
+                "sent: divide it by key"
             )
     if not batch:
         raise InvalidRequest("the input is empty, so --unchanged-since has nothing to check")
