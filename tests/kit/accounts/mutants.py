@@ -9,6 +9,7 @@ from tests.kit.sim.plan import ACCOUNTS
 
 from woodpecker.errors import Conflict, OutcomeUnknown
 from woodpecker.streaming.client.replicas import transacting
+from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader
 from woodpecker.streaming.client.write.producer import Producer
 
 
@@ -38,3 +39,8 @@ def transact_retries_an_unknown_outcome() -> Patches:
             raise Conflict(str(error)) from error
 
     return [(Producer, "_send_if", hopeful)]
+
+
+@mutant("a bookmark passes a cut only with all that precedes the growth", ACCOUNTS)
+def bookmark_passes_a_cut_early() -> Patches:
+    return [(OrderedReader, "_may_pass", lambda *_: True)]

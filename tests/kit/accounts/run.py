@@ -157,11 +157,20 @@ class AccountsCourse(Course):
         async with self.town.client(self._admin) as client:
             for count in (2 * FIRST_SHARDS, MOST_SHARDS)[: plan.growths]:
                 await asyncio.sleep(rng.uniform(1, plan.active_s / 2))
+                self._delay_readers()
                 await _patiently(partial(client.alter_channel, CHANNEL, partitions=count))
                 self.town.coverage["partitions added"] += 1
         if plan.restores:
             await asyncio.sleep(rng.uniform(0, plan.active_s / 2))
             await _patiently(self._back_up)
+
+    def _delay_readers(self) -> None:
+        """Let clerks hear late from one member, so that they may reach added partitions first."""
+        town, rng = self.town, self._admin.rng
+        for clerk in self._alive("p")[1:]:
+            way = town.newest[f"n{rng.randrange(town.plan.members)}"], clerk.name
+            town.streams.hold(*way)
+            town.loop.at_ms(rng.uniform(1_000, 4_000), town.streams.release, *way)
 
     async def _back_up(self) -> None:
         self._rows.append(("backup",))
