@@ -1,6 +1,7 @@
 """Upgrades a cluster under Python clients of both versions, and then follows it with a replica.
 
-Both versions write and read one shared channel, which gets the barriers.
+Both versions write and read one shared channel, which gets the barriers. A replica of the release
+saves and trims another one, until the service adopts its snapshots.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import sys
 from collections import Counter
 
 import msgspec
-from tests.faults.upgrades import rows_program
+from tests.faults.upgrades import rows_program, tally_program
 from tests.faults.upgrades.members import PLAN, released_cluster, roll
 from tests.faults.upgrades.rows_program import BURST, ROWS, payload_of
 from tests.integration.released_kit import PREVIOUS_VERSION, released_env
@@ -99,6 +100,44 @@ class Programs:
         )
 
 
+class OldReplica:
+    """Runs ``tally_program`` in the release."""
+
+    def __init__(self, run, plan, cluster):
+        self._run, self._history = run, History(run.directory / "tally-history")
+        run.stack.callback(self._history.close)
+        argv = [sys.executable, tally_program.__file__, msgspec.json.encode(plan).decode()]
+        argv += [str(self._history.path), cluster.store, cluster.metadata]
+        where = {"data_dir": run.directory / "old-replica", "host": TIED}
+        self._process = ServerProcess(as_released(argv), ready_url="", **where)
+        run.stack.push_async_callback(self._process.kill)
+        self._process.spawn()
+
+    async def _until(self, is_so, what):
+        def checked():
+            assert self._process.is_running or is_so(), self._process.log_file.read_text()
+            return is_so()
+
+        await self._run.until(checked, what)
+
+    async def progress(self):
+        due = len(self._history.values("written")) + 4
+        await self._until(lambda: len(self._history.values("written")) >= due, "it saves")
+
+    async def check_adoption(self, client):
+        """The old node is shut out, and a new one gets the whole state without the old log's name."""
+        await self._until(lambda: self._history.values("cannot start"), "its list is fenced")
+        for text in self._history.values("refused") | self._history.values("cannot start"):
+            self._run.check("newer version" in text, f"the old replica is told why: {text}")
+        tally, numbers = await client.open_channel(tally_program.TALLY), []
+        async with tally_program.follow(tally, numbers):
+            is_whole = sorted(numbers) == sorted(self._history.values("written"))
+            self._run.check(is_whole, "a new node has the old replica's whole state", "loss")
+        left = [one async for one in tally.consume(end="tail")]
+        self._run.check(len(left) < len(numbers), "that state has come from a snapshot")
+        self._run.check(not await tally.subscriptions(), "a hold has replaced the subscription")
+
+
 class State:
     """The names in each partition. They equal the stored ones only if barriers are in their place."""
 
@@ -148,10 +187,13 @@ async def upgrade_with_clients(run):
     cluster, login = await start_with_a_user(run)
     load = await Load(run, cluster.brokers, cluster.addresses, **PLAN | login).start()
     programs, partitions = Programs(run, load.plan), load.plan.partitions
+    old_replica = OldReplica(run, load.plan, cluster)
     await programs.progress()
+    await old_replica.progress()
     for member in cluster.members:
         assert "upgrade them first" in await cluster.command("cluster", "upgrade", code=3)
         await roll(run, [member])
+        await old_replica.progress()
         await programs.progress()
     async with run.fault("store upgraded"):
         assert f"feature level {LEVEL}" in await cluster.command("cluster", "upgrade")
@@ -161,6 +203,7 @@ async def upgrade_with_clients(run):
         wp.connect(cluster.store, metadata=cluster.metadata, background=False) as store,
         load.connect() as client,
     ):
+        await old_replica.check_adoption(client)
         rows, snapshots = await client.open_channel(ROWS), await store.create_log("rows-state")
 
         async def send_barrier(name):

@@ -1,4 +1,4 @@
-"""Stores the snapshots of channels' replicas in a plain log, by ``log/rules/channel_snapshots.py``."""
+"""Reads the snapshots of channels' replicas that 0.6.0 stored in a plain log, and fences their lists."""
 
 from __future__ import annotations
 
@@ -13,13 +13,10 @@ from woodpecker.log.environment import Environment
 from woodpecker.log.formats import records
 from woodpecker.log.metadata.cursors import StoredCursor
 from woodpecker.log.objects import LogObjects
-from woodpecker.log.replicas import snapshot_leftovers
 from woodpecker.log.replicas.guests import note_guest
-from woodpecker.log.replicas.local_files import SnapshotFile
 from woodpecker.log.replicas.snapshot_checks import ADVICE, SnapshotId, older_listings, read_parts
-from woodpecker.log.replicas.snapshots import upload
 from woodpecker.log.rules import channel_snapshots, snapshots
-from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, SnapshotPosition
+from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner
 from woodpecker.log.rules.guests import Guest
 from woodpecker.log.rules.service_logs import check_free
 from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
@@ -113,7 +110,10 @@ class SnapshotLog:
     async def is_intact(self, head: Head) -> bool:
         """Read a snapshot's parts, and return whether none is missing or wrong."""
         with _unless_damaged():
-            await self.download(head, None)
+            name, named = head.owner.name, _id_of(head.owner, head.snapshot)
+            await read_parts(
+                self.env.runtime, self._objects, self.name, name, head.snapshot, len, named=named
+            )
             return True
         return False
 
@@ -157,49 +157,8 @@ class SnapshotLog:
             raise Corrupt(f"{where} is missing", where=where) from error
         return records.decode_snapshot_head(data, where=where)
 
-    async def download(self, head: Head, file: SnapshotFile | None) -> None:
-        """Check a snapshot's parts, and write them to a file if there is one. Raises: Corrupt."""
-        if file is not None:
-            file.seek(0)
-            file.truncate()
-        take = len if file is None else file.write
-        name, named = head.owner.name, _id_of(head.owner, head.snapshot)
-        await read_parts(
-            self.env.runtime, self._objects, self.name, name, head.snapshot, take, named=named
-        )
-        if file is not None:
-            file.seek(0)
-
-    async def upload(
-        self,
-        owner: Owner,
-        number: int,
-        file: SnapshotFile,
-        positions: tuple[SnapshotPosition, ...],
-        count: int,
-    ) -> Head:
-        """Store a snapshot of ``count`` messages, without listing it."""
-        snapshot = await upload(self.env, self.name, self._log_id, owner.name, number, file)
-        head = Head(owner=owner, snapshot=snapshot, places=positions, messages=count)
-        try:
-            await self._objects.put(
-                channel_snapshots.head_name(owner.name, snapshot),
-                records.encode_snapshot_head(head),
-                storage=await self._objects.current_storage(),
-            )
-        except BaseException:
-            await self.discard(head)
-            raise
-        return head
-
-    async def discard(self, head: Head) -> None:
-        """Delete the caller's own snapshot, which will never be listed [C1071]. Raises: nothing."""
-        name, snapshot = head.owner.name, head.snapshot
-        names = [channel_snapshots.head_name(name, snapshot), *snapshots.part_names(name, snapshot)]
-        await snapshot_leftovers.discard(self.env, self.name, self._log_id, names)
-
     async def swap(self, owner: Owner, before: Kept, after: Kept) -> bool:
-        """Replace a list unless somebody else has changed it, and return whether it is as wanted."""
+        """Repair a list unless somebody else has changed it, and return whether it is as wanted."""
         # The snapshots need none of this log's entries.
         position = (await self.env.catalog.read(self.name, log_id=self._log_id)).next_seq
         data = records.encode_listing(Listing(owner=owner, kept=after))
@@ -212,24 +171,9 @@ class SnapshotLog:
         stored = await cursors_of(self.env).change(self._log_id, _cursor_of(owner), decide)
         return stored.cursor is not None and stored.cursor.data == data
 
-    async def register(self, owner: Owner) -> None:
-        """Create an empty list if there is none, so that verify and backups know of the replica."""
-        stored = await cursors_of(self.env).load(self._log_id, _cursor_of(owner))
-        if [listing.owner for listing in listings_in([stored])] != [owner]:
-            await self.swap(owner, (), ())
-
     async def is_held(self) -> bool:
         """Whether a backup or an export holds the log."""
         return await holds.is_held(self.env, self._log_id)
-
-    async def delete_garbage(self, owner: Owner, kept: Kept) -> None:
-        """Delete the objects that can never be listed any more [C253]."""
-        found = await self._objects.list(snapshots.prefix_of(owner.name))
-        garbage = [
-            obj.name for obj in found if channel_snapshots.is_garbage(kept, owner.name, obj.name)
-        ]
-        if garbage and not await self.is_held():
-            await self._objects.delete(*garbage)
 
     def _kept_in(self, cursor: records.Cursor | None, owner: Owner) -> Kept:
         if cursor is None:

@@ -1,19 +1,8 @@
-"""The snapshots of a channel's replica: which are listed, and what the channel must keep for them.
+"""Where a snapshot of a channel's replica stands, and how 0.6.0 stored such snapshots.
 
-They are stored in a plain log like that log's own (``snapshots.py``), but a counter numbers them,
-and each has a *head*, which is one more object with a position for each partition.
-
-[C850] A snapshot is listed only after its parts and its head are stored, and only if it is at or
-beyond the newest valid one in every partition. So each listed snapshot contains all older ones, and
-a slow replica cannot evict the usable ones. Its number is above that of the newest listed one,
-so of two savers that began together only one evicts anything, and C253 decides about garbage.
-
-[C851] The subscription that holds the channel's messages moves only to the oldest snapshot of a
-full list, and only after that list is stored. The channel is trimmed no further.
-
-[C852] Whoever moves that subscription or trims reads the list first, and then checks that no backup
-holds the log [L33]. A backup reads the list under its hold and before its cut. So the snapshots
-that it copies are neither ahead of its cut nor behind the channel's start.
+That release kept them in a plain log like that log's own (``snapshots.py``), but a counter numbered
+them, and each had a *head*, which is one more object with a position for each partition. A
+subscription held the channel's messages. ``streaming/core/replicas/adoption.py`` takes all that over.
 
 [C883] A state needs every tombstone from its position on, except those whose older values were gone
 before it was begun. If compaction has removed one that it needs, it cannot be continued.
@@ -25,7 +14,7 @@ unless a restore has cut that off.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import field
 from hashlib import sha256
 from itertools import zip_longest
@@ -133,48 +122,6 @@ def head_name(name: str, snapshot: StoredSnapshot) -> str:
     return snapshots.part_name(name, snapshot.seq, snapshot.token, 0).rpartition("-")[0] + HEAD
 
 
-def next_number(kept: Kept) -> int:
-    """Return the number for a snapshot that is about to be stored."""
-    return kept[0].seq + 1 if kept else 1
-
-
 def covers(positions: Sequence[SnapshotPosition], others: Sequence[SnapshotPosition]) -> bool:
     """Whether ``positions`` are at or beyond ``others`` in every partition."""
     return all(own >= other for own, other in zip_longest(positions, others, fillvalue=NOTHING))
-
-
-def lacks_tombstone(position: SnapshotPosition, removed_end: tuple[int, int]) -> bool:
-    """Whether a state needs a tombstone below the end of those that are removed [C883]."""
-    return max((position.seq, position.index), position.tombstones_end) < removed_end
-
-
-def listed(
-    kept: Kept,
-    new: Head,
-    keep: int,
-    invalid: Collection[StoredSnapshot],
-    newest: Sequence[SnapshotPosition],
-) -> Kept | None:
-    """Return the list with a new snapshot and without the invalid ones, or None [C850].
-
-    Args:
-        newest: the positions of the first snapshot in ``kept`` that is not invalid, if there is one.
-    """
-    if new.snapshot.seq < next_number(kept) or not covers(new.places, newest):
-        return None
-    return (new.snapshot, *(snapshot for snapshot in kept if snapshot not in invalid))[:keep]
-
-
-def released_to(kept: Kept, keep: int) -> StoredSnapshot | None:
-    """Return the snapshot up to which the channel's messages are no longer needed [C851].
-
-    Until there are ``keep`` snapshots, the earlier messages stand in for the missing ones.
-    """
-    return kept[-1] if len(kept) >= keep else None
-
-
-def is_garbage(kept: Kept, name: str, object_name: str) -> bool:
-    """Whether a part or a head may be deleted, given a list that was read at any earlier time."""
-    if object_name.endswith(HEAD):
-        object_name = object_name.removesuffix(HEAD) + "-000000"
-    return snapshots.is_garbage(kept, name, object_name)

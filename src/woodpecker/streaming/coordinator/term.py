@@ -222,6 +222,7 @@ class CoordinatorTerm:
             "channels": self.channels.run(),
             "broadcasts": self.broadcasts.run(),
             "replicas": self.replicas.run(),
+            "adoption": self.replicas.adopting.run(self.membership.all_statuses),
             "rebalancing": self.rebalancer.run(),
             "cuts": self._cuts.run(),
             "gauges": self._show_gauges(),

@@ -7,16 +7,18 @@ import logging
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
+from functools import partial
 from typing import TypeVar
 
 from woodpecker.errors import Conflict, WoodpeckerError
-from woodpecker.log.handle import environment_of
+from woodpecker.log.handle import environment_of, snapshot_log_of
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.replicas.places import LogPlace, Place
 from woodpecker.log.replicas.transfer import Draft, Fetched, Transfer
 from woodpecker.log.rules import snapshot_parts
 from woodpecker.log.rules.snapshot_parts import Contents, Form
 from woodpecker.log.upkeep import holds
+from woodpecker.streaming.adoption import hand_over
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
@@ -24,18 +26,21 @@ from woodpecker.streaming.client.replicas.member_place import MemberPlace
 from woodpecker.streaming.client.replicas.options import ReplicaOptions
 from woodpecker.streaming.client.replicas.progress import Places
 from woodpecker.streaming.client.replicas.reports import PARTING_S, node_name
+from woodpecker.streaming.core.replicas.adoption import owner_of
 from woodpecker.streaming.core.replicas.garbage import FolderSweep, garbage
 from woodpecker.streaming.core.replicas.names import part_name
 from woodpecker.streaming.core.replicas.records import (
     ADOPTED,
     FILES,
     STREAM,
+    WHOLE,
     SnapshotFolder,
     SnapshotHead,
     SnapshotObject,
 )
 from woodpecker.streaming.core.replicas.rules import clipped
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.replicas import (
     GRANTED,
     AbortSave,
@@ -78,6 +83,7 @@ class Snapshots:
         self.loading = "", 0
         self.saving: SaveBegun | None = None
         self._env = env
+        self._layout = layout
         self._options = options
         self._log = options.snapshots
         self._what = what
@@ -106,6 +112,20 @@ class Snapshots:
         )
 
     # --- loading ---
+
+    async def adopt(self, name: str, created_tick: int) -> None:
+        """Hand the service what 0.6.0 has stored for a name in ``snapshots=``, if anything."""
+        if (log := self._log) is None:
+            return
+        layout = self._layout
+        channel, number = layout.first.topic or layout.first.name, layout.first_number
+        owner = owner_of(name, channel, WHOLE if layout.is_whole else number, created_tick)
+        blank = AdoptSnapshots(
+            replica=replace(self.ref, name=name), old_name=name,
+            log=log.name, log_id=log.log_id, store=environment_of(log).url,
+        )  # fmt: skip
+        ask = partial(self._ask, changes=True)
+        await hand_over(snapshot_log_of(log), owner, blank, ask, self._options.run)
 
     async def begin_load(
         self, name: str, skip: Sequence[int], until_us: int, until: Places

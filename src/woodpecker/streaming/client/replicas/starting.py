@@ -123,6 +123,9 @@ class Starter:
         while True:
             try:
                 points = await self._progress.read_points()
+                if error is None:
+                    for name in filter(None, (self._snapshots.ref.name, self._options.seed)):
+                        await self._snapshots.adopt(name, points[0].created_tick)
                 if gap is None and (error is not None or self._resume is not None):
                     gap = await (
                         self._try_own(points, error) if error else self._try_resume(points)

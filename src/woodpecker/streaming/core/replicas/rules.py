@@ -23,6 +23,7 @@ from woodpecker.log.rules.channel_snapshots import SnapshotPosition, covers
 from woodpecker.streaming.core.replicas.garbage import FolderSweep
 from woodpecker.streaming.core.replicas.names import HEAD, number_of, save_prefix
 from woodpecker.streaming.core.replicas.records import (
+    ADOPTED,
     MOST_ROOT_BYTES,
     MOST_SNAPSHOTS,
     MOST_TEXT_CHARS,
@@ -251,8 +252,9 @@ def sweep_of(record: ReplicaRecord, folder: SnapshotFolder, heads: Heads) -> Fol
         return None
     own = [heads[snapshot.number] for snapshot in needed(record)]
     names = {obj.name for head in own if head.folder == folder for obj in head.objects}
-    if not folder.log:
-        names.update(save_prefix(head.number, head.token) + HEAD for head in own)
+    # 0.6.0 stored a head beside the parts, by which a restored copy can still adopt them [C1153].
+    with_head = (head for head in own if not folder.log or head.form == ADOPTED)
+    names.update(save_prefix(head.number, head.token) + HEAD for head in with_head)
     below = record.next_number if record.saving is None else record.saving.number
     return FolderSweep(folder=folder, below=below, needed=sorted(names))
 

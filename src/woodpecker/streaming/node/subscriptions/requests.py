@@ -33,7 +33,7 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
     await channel_of(serving, request.vcid)
     key, subscriptions = _key_of(request), serving.subscriptions
     if request.attach and logs_in(request.cursor):
-        # A consumer's acknowledgements would release what the snapshots need [C851].
+        # A consumer's acknowledgements would release what the snapshots need [C1151].
         text = f"{request.cursor!r} keeps messages for a replica's snapshots: use another name"
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
     store = await subscriptions.store()
