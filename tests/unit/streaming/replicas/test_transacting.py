@@ -8,12 +8,13 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 from tests.unit.kafka.distant_kit import a_distant_service, set_trip_ms, timed
-from tests.unit.streaming.replicas.kit import database
+from tests.unit.streaming.replicas.kit import Rows, database
 
 import woodpecker as wp
 from woodpecker.streaming.client.replicas import transacting
 from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader
 from woodpecker.streaming.client.replicas.transacting import delay_ms
+from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.testing.virtual import on_virtual_time
 
 pytestmark = pytest.mark.usefixtures("no_threads")
@@ -65,6 +66,10 @@ async def a_node(partitions=1):
     async with database(partitions) as db, node_of(db.rows) as node:
         node.db = db
         yield node
+
+
+def moves(key, before, after):
+    return partition_of(key, before) != partition_of(key, after)
 
 
 async def stored(channel):
@@ -294,15 +299,17 @@ async def test_a_call_that_always_conflicts_gives_up():
         assert (node.values, node.runs) == ({"n": 0}, transacting.LEAST_ATTEMPTS)
 
 
+@pytest.mark.parametrize(("before", "after"), [(1, 4), (3, 5)])
 @pytest.mark.parametrize("is_amid_a_call", [False, True])
 @on_virtual_time
-async def test_keys_that_added_partitions_move_lose_no_update(is_amid_a_call):
+async def test_keys_that_added_partitions_move_lose_no_update(before, after, is_amid_a_call):
     async def grow():
-        await node.producer.send_many([put(key, 7) for key in keys])
-        await node.db.client.alter_channel("rows", partitions=4)
+        for key in keys:
+            await node.producer.send(put(key, 7))
+        await node.db.client.alter_channel("rows", partitions=after)
 
-    async with a_node() as node:
-        keys = "abcdefgh"
+    async with a_node(before) as node:
+        keys = sorted("abcdefgh", key=lambda key: not moves(key.encode(), before, after))
         if is_amid_a_call:
             before_writes(node, grow)
         else:
@@ -328,6 +335,34 @@ async def test_a_replica_of_the_channel_takes_the_producer_of_a_partition():
     async with a_node(2) as node, node.db.rows.partition(1).producer() as node.producer:
         await node.transact(["a", "b"], lambda: [put(key, 1) for key in "abcdef"])
         assert len(node.values) == 6
+
+
+@on_virtual_time
+async def test_a_replica_of_the_past_is_refused():
+    async with a_node() as node:
+        await node.increment()
+        async with node.db.rows.replica(len, until=node.replica.bookmark) as past:
+            with pytest.raises(wp.InvalidRequest, match="until="):
+                await past.transact(node.producer, ["n"], lambda: put("n", 0))
+
+
+@on_virtual_time
+async def test_a_call_goes_on_with_the_snapshot_that_replaces_an_overtaken_state():
+    def add():
+        seen.append(list(slow.seen))
+        return wp.Message(b"%d" % len(slow.seen), key="n")
+
+    async with database(1) as db, db.rows.producer() as producer:
+        slow, seen = Rows(), []
+        async with (
+            slow.of(db.rows, db.saved, save=None) as replica,
+            Rows().of(db.rows, db.saved) as saver,
+        ):
+            await saver.transact(producer, ["n"], lambda: wp.Message(b"0", key="n"))
+            await saver.snapshot()
+            replica._progress.reader.fail(wp.OutOfRange("trimmed"))
+            await replica.transact(producer, ["n"], add)
+            assert (slow.loads, slow.seen, seen[-1]) == (1, ["0", "1"], ["0"])
 
 
 @on_virtual_time

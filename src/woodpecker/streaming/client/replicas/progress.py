@@ -125,6 +125,12 @@ class Progress:
         """Return that of the state, or "" if there is none yet."""
         return self.bookmark_after(Step([], {}))() if self.positions else ""
 
+    def bookmark_in(self, number: int | None) -> str:
+        """Return that of one partition if the state has it, or else that of all."""
+        if number is None or number >= len(self.positions):
+            return self.bookmark()
+        return bookmark_of([self.positions[number].of(self.origin(number))])
+
     def bookmark_after(self, step: Step) -> Callable[[], str]:
         """Return what computes the bookmark of the state after a step, at any later time."""
         before, tombstones = [*self.positions], self._tombstones

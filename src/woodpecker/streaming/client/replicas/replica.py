@@ -227,19 +227,16 @@ class ChannelReplica(BaseReplica):
 
     @cached_property
     def _transactor(self) -> Transactor:
-        def version() -> object:
-            return self._progress.reader, self._progress.count
-
-        state = State(self._functions, self._at_rest, version, self.wait_for, self.catch_up)
-        return Transactor(self._runtime, self._layout, state)
+        state = State(self._functions, self._progress, self._at_rest, self.wait_for, self.catch_up)
+        return Transactor(self._runtime, state)
 
     @asynccontextmanager
-    async def _at_rest(self) -> AsyncIterator[str]:
+    async def _at_rest(self) -> AsyncIterator[None]:
         while True:
             async with self._state_lock:
                 self._check()
                 if not self._is_torn:
-                    yield self.bookmark
+                    yield
                     return
             # A snapshot has failed to load, and an older one is next.
             await self._moved.wait()

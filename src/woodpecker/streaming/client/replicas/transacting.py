@@ -13,11 +13,13 @@ from weakref import WeakValueDictionary
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown
 from woodpecker.log.replicas.replica_base import StateFunctions
-from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.layout import origin_of
 from woodpecker.streaming.client.messages import Item, Message, Payload, as_bytes, as_items
+from woodpecker.streaming.client.replicas.progress import Progress
 from woodpecker.streaming.client.write.conditions import Reads
 from woodpecker.streaming.client.write.partitioned import PartitionedProducer
 from woodpecker.streaming.client.write.producer import Producer
+from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.condition_columns import MOST_KEYS
 
@@ -34,13 +36,12 @@ class State(NamedTuple):
     """What ``Transactor`` needs of a replica.
 
     Attributes:
-        at_rest: keeps the state between two lists while it is entered, and gives its bookmark.
-        version: returns something that differs whenever the state may differ.
+        at_rest: keeps the state between two lists while it is entered.
     """
 
     functions: StateFunctions
-    at_rest: Callable[[], AbstractAsyncContextManager[str]]
-    version: Callable[[], object]
+    progress: Progress
+    at_rest: Callable[[], AbstractAsyncContextManager[None]]
     wait_for: Callable[[Position], Awaitable[None]]
     catch_up: Callable[[], Awaitable[None]]
 
@@ -83,9 +84,9 @@ class _Call:
 class Transactor:
     """Runs the calls of ``transact`` of one replica."""
 
-    def __init__(self, runtime: Runtime, layout: Layout, state: State) -> None:
+    def __init__(self, runtime: Runtime, state: State) -> None:
         self._runtime = runtime
-        self._layout = layout
+        self._layout = state.progress.layout
         self._state = state
         # A lock lives only as long as a call holds it or waits for it.
         self._turns: WeakValueDictionary[bytes | None, asyncio.Lock] = WeakValueDictionary()
@@ -171,25 +172,35 @@ class Transactor:
 
     async def _decide(self, call: _Call) -> tuple[str, list[Item]]:
         """Return a bookmark and what the function wants to write there, or raise its error."""
-        state = self._state
+        state, progress = self._state, self._state.progress
         while True:
             messages: list[Item] = []
             error: Exception | None = None
             # [C1260] The bookmark is that of the very state which the function sees.
-            async with state.at_rest() as bookmark:
-                version = state.version()
+            async with state.at_rest():
+                version = progress.reader, progress.count
                 try:
                     messages = messages_in(await state.functions.use_file(_run, call.function))
                 except Exception as raised:  # noqa: BLE001  raised below, once it is proven
                     error = raised
+                if messages:
+                    return progress.bookmark_in(self._home(call, messages[0])), messages
             # [C1261] No leader will check the reads of a function that writes nothing.
-            if not (messages or call.is_fresh):
+            if not call.is_fresh:
                 await self._catch_up(call)
-                if state.version() != version:
+                if (progress.reader, progress.count) != version:
                     continue
             if error is not None:
                 raise error
-            return bookmark, messages
+            return "", []
+
+    def _home(self, call: _Call, first: Item) -> int | None:
+        """Return where a call writes, since a bookmark of many partitions costs more than a write."""
+        producer = call.producer
+        if not isinstance(producer, PartitionedProducer):
+            return origin_of(producer._info).number - self._layout.first_number  # noqa: SLF001  as above
+        key = None if isinstance(first, bytes) else first.key
+        return partition_of(key, len(producer._parts)) if key else None  # noqa: SLF001  as above
 
     async def _catch_up(self, call: _Call) -> None:
         await self._state.catch_up()
