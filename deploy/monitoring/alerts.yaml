@@ -257,6 +257,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Subscription {{ $labels.subscription }} holds back retention. If it is unused, run: woodpecker subscription delete {{ $labels.topic }} {{ $labels.subscription }}"
+      - alert: WoodpeckerReplicaNodeStuck
+        expr: max by (job, topic, replica, partition, replica_node) (woodpecker_replica_stuck_seconds) > 300
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.replica_node }} of replica {{ $labels.replica }} has failed or is stuck on {{ $labels.topic }}"
+      - alert: WoodpeckerReplicaSnapshotsFail
+        expr: max by (job, topic, replica, partition) (woodpecker_replica_snapshot_faults) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The snapshots of replica {{ $labels.replica }} of {{ $labels.topic }} fail or are damaged"
       - alert: WoodpeckerTransactionStaysOpen
         expr: max by (job, pchannel) (woodpecker_kafka_txn_oldest_ms) > 900000
         labels: {severity: warning}

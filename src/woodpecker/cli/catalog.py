@@ -94,6 +94,7 @@ SECTIONS = {
         Listed("consume", "channel.consume", "Print the messages of a channel."),
         Listed("subscribe", "channel.consume", "Print messages and remember the position."),
         Listed("subscription", "channel.subscriptions", "Manage subscriptions and work queues."),
+        Listed("replica", "channel.replicas", "Inspect and delete the replicas of channels."),
         Listed("group", "channel.groups", "Manage Kafka consumer groups."),
         Listed("transaction", "channel.transactions", "Inspect and abort Kafka transactions."),
         Listed("txn", "cluster.assignments", "Look up the outcome of a native transaction."),

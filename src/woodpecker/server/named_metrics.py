@@ -1,4 +1,4 @@
-"""The metrics whose labels name topics, consumer groups and subscriptions."""
+"""The metrics whose labels name topics, consumer groups, subscriptions and replicas."""
 
 from __future__ import annotations
 
@@ -12,6 +12,9 @@ from woodpecker.streaming.meters.board import highest, summed
 from woodpecker.streaming.meters.service import Meters
 
 MIRROR_AGE = "mirror_complete_age_seconds"
+_REPLICA = ("topic", "replica", "partition")
+# Kubernetes gives every series a label `node` of its own.
+_NODE, _SNAPSHOT = (*_REPLICA, "replica_node"), (*_REPLICA, "rank")
 # The help text and the labels of each metric.
 GAUGES = {
     "topic_size_bytes": ("size of the stored messages in the partitions led here", ("topic",)),
@@ -38,6 +41,19 @@ GAUGES = {
         ("table", "topic"),
     ),
     "iceberg_sink_stopped": ("1 if a table's sink has stopped, otherwise 0", ("table", "topic")),
+    "replica_nodes": ("nodes of a replica that have reported lately", _REPLICA),
+    "replica_snapshot_faults": (
+        "nodes that cannot save, damaged snapshots, and failures to remove old ones",
+        _REPLICA,
+    ),
+    "replica_lag_messages": ("messages beyond the last report of a replica's node", _NODE),
+    "replica_lag_seconds": ("age of the oldest message beyond the last report of a node", _NODE),
+    "replica_stuck_seconds": (
+        "time for which a node has failed or been behind without cause",
+        _NODE,
+    ),
+    "replica_snapshot_age_seconds": ("age of a snapshot; the newest has rank 0", _SNAPSHOT),
+    "replica_snapshot_size_bytes": ("size of the state in a snapshot", _SNAPSHOT),
 }
 # These are in the order of ``Totals``.
 COUNTERS = {
@@ -62,6 +78,13 @@ class NamedCollector(Collector):
             meters.sinks.misfits,
             meters.sinks.rises,
             meters.sinks.stops,
+            meters.replicas.nodes,
+            meters.replicas.faults,
+            meters.replicas.lags,
+            meters.replicas.lag_ages,
+            meters.replicas.stuck,
+            meters.replicas.snapshot_ages,
+            meters.replicas.snapshot_sizes,
         )
         self._gauges = [(board.current(), board.named) for board in boards]
         self._totals = meters.topics.totals
@@ -71,7 +94,7 @@ class NamedCollector(Collector):
         """Yield all families."""
         for (name, (meaning, labels)), found in zip(GAUGES.items(), self._gauges, strict=True):
             gauge = GaugeMetricFamily(PREFIX + name, meaning, labels=labels)
-            for values, value in (highest if name == MIRROR_AGE else summed)(*found).items():
+            for values, value in (highest if name.endswith("_seconds") else summed)(*found).items():
                 gauge.add_metric(values, value)
             yield gauge
         for column, (name, meaning) in enumerate(COUNTERS.items()):

@@ -19,7 +19,16 @@ BASIC = "Basic "
 
 _NAMED_SAMPLE = re.compile(rb'^\w+\{(?:.*,)?(?:topic|log|quota)=".*$', re.MULTILINE)
 _LABEL = re.compile(rb'(\w+)="((?:[^"\\]|\\.)*)"')
-_NAMING = (b"topic", b"group", b"subscription", b"table", b"log", b"quota")
+_NAMING = (
+    b"topic",
+    b"group",
+    b"subscription",
+    b"table",
+    b"log",
+    b"quota",
+    b"replica",
+    b"replica_node",
+)
 _PLAIN = frozenset((
     "version", "node", "incarnation", "past", "address", "zone", "pchannel", "log_id", "kind",
     "state", "split_state", "reason", "failure", "waits_for",

@@ -891,6 +891,7 @@ HTTP = {
     "/channels/{name}/partitions": (READ, http(f"{CHANNEL}/partitions", shows="'first_offset': 0")),
     "/history": (OPERATE, http("/history")),
     "/channels/{name}/tail": (READ, tail),
+    "/channels/{name}/replicas": (READ, http(f"{CHANNEL}/replicas")),
     "/channels/{name}/subscriptions": (READ, http(f"{CHANNEL}/subscriptions")),
     "/channels/{name}/subscriptions/{subscription}/reset": (
         READ,

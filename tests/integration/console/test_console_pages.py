@@ -17,7 +17,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from playwright.sync_api import Browser, Page, Route, expect
 from tests.integration.cluster_kit import command
 from tests.integration.console.browser_kit import chromium, done, running, watched
-from tests.integration.console.console_kit import HOSTILE, api, ask, fill
+from tests.integration.console.console_kit import HOSTILE, MARKUP, api, ask, fill
+from tests.integration.console.replicas_kit import BEHIND, with_replicas
 from tests.integration.streaming_kit import Serving, up
 from tests.unit.log.test_replica import with_snapshots
 from tests.unit.tables.schemas.kit import ORDER, Registry, serving
@@ -100,6 +101,54 @@ def test_every_page_is_fit_for_everybody(browser: Browser, service: Serving, pat
                 (each["id"], [node["html"][:200] for node in each["nodes"][:3]]) for each in serious
             ]
             assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), scheme
+
+
+def test_a_channel_shows_the_nodes_and_snapshots_of_its_replicas(
+    browser: Browser, service: Serving
+) -> None:
+    with with_replicas(service.address, "tenant"), watched(browser, bypass_csp=True) as page:
+        _open(page, service, "channels/tenant")
+        page.get_by_role("link", name="Replicas").click()
+        expect(page.locator("h2")).to_have_text(["broken", "search", "shard, of partition 1"])
+        healthy = page.get_by_label("Nodes of search").get_by_role("cell")
+        expect(healthy.nth(1)).to_have_text("following")
+        expect(healthy.nth(2)).to_have_text("0")
+        failed = page.get_by_label("Nodes of broken").get_by_role("cell")
+        expect(failed.nth(1)).to_have_text("failed")
+        expect(failed.nth(2)).to_have_text(str(BEHIND))
+        expect(failed.last).to_contain_text(MARKUP)
+        assert "\u202e" not in failed.last.inner_text() and not page.locator("main img").count()
+        expect(page.get_by_label("Snapshots of search").get_by_text("100 B")).to_have_count(2)
+        assert not [
+            one["id"]
+            for one in Axe().run(page).response["violations"]
+            if one["impact"] in {"serious", "critical"}
+        ]
+        page.set_viewport_size({"width": 360, "height": 800})
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        page.get_by_role("link", name="Consumers").click()
+        expect(page.get_by_text("This channel has no subscriptions.")).to_be_visible()
+
+
+def test_a_barrier_has_one_row(browser: Browser, service: Serving) -> None:
+    async def send() -> None:
+        async with connect([service.address]) as client:
+            await client.create_channel("bank", partitions=4)
+            await client.broadcast(["bank"], b"transfer", barrier=True, key="t1")
+            await client.broadcast(["bank"], b"hello")
+        found = (await api(service, "/channels/bank/messages?all_partitions=true"))["messages"]
+        origins = [one["broadcast"] for one in found if one["payload"] == "transfer"]
+        assert [(one["key"], one["is_barrier"], one["partitions"]) for one in origins] == [
+            ("t1", True, [0, 1, 2, 3])
+        ] * 4
+
+    done(send)
+    with watched(browser) as page:
+        _open(page, service, "channels/bank")
+        rows = page.locator(".messages li")
+        expect(rows.filter(has_text="hello")).to_have_count(4)
+        expect(rows.filter(has_text="transfer")).to_have_count(1)
+        expect(rows.filter(has_text="transfer")).to_contain_text("(key t1) across 4 partitions")
 
 
 def test_the_table_of_memory_fits_a_usual_window(browser: Browser, service: Serving) -> None:

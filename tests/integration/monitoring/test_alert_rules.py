@@ -66,6 +66,14 @@ def subscription(instance):
     return on(instance, "subscription_lag_messages", subscription="s", topic="t", kind="shared")
 
 
+def of_replica(instance, name, **labels):
+    return on(instance, f"replica_{name}", topic="t", replica="r", **labels)
+
+
+STUCK, FAULTS = (
+    of_replica("a", "stuck_seconds", replica_node="n"),
+    of_replica("a", "snapshot_faults"),
+)
 HEALTHY = {
     **{on(name, "up"): always(1) for name in "abc"},
     **{on(name, "stream_ready"): always(1) for name in "abc"},
@@ -102,6 +110,10 @@ SILENT = {
     "a mirror that restarts": {MIRROR_STOPPED: always(0), mirror_age("a"): rising(60, 20, 26)},
     "a sink that restarts": {
         on("a", "iceberg_sink_stopped", table="s.t", topic="t"): between(20, 23, 1)
+    },
+    "a node that pauses, and a save that fails once": {
+        STUCK: rising(60, 20, 25),
+        FAULTS: between(20, 30, 1),
     },
     "a backlog that stays": {GROUP: always(100_000)},
     "a backlog that shrinks": {GROUP: rising(5_000)[::-1]},
@@ -155,6 +167,9 @@ FIRING = [
     ("GroupLagGrows", {GROUP: rising(1, 20, 60), WRITTEN: rising(1)}),
     ("SubscriptionLagGrows", {subscription(name): rising(200, 20, 60) for name in "ab"}),
     ("SubscriptionHoldsData", {on(name, "subscription_held_bytes", subscription="s", topic="t"): between(20, 60, 600_000_000) for name in "ab"}),
+    ("ReplicaNodeStuck", {STUCK: rising(60, 20, 60)}),
+    ("ReplicaSnapshotsFail", {FAULTS: between(20, 60, 1)}),
+    ("ReplicaSnapshotsFail", {FAULTS: away(40, 121, 1), of_replica("b", "snapshot_faults"): between(40, 60, 1)}),
     ("TransactionStaysOpen", {on("a", "kafka_txn_oldest_ms", pchannel="p0"): rising(60_000, 20, 60)}),
     ("DeadLettersBlocked", {on("a", "stream_dead_letters_blocked"): between(20, 60, 3)}),
 ]  # fmt: skip

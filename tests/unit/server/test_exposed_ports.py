@@ -60,8 +60,8 @@ info{group="disks",node="a"} 1.0
 
 def test_every_label_is_hidden_or_listed_as_naming_nothing_of_a_user():
     harmless = {
-        "job", "kind", "mode", "op", "outcome", "pchannel", "persisted", "proof", "reason", "result",
-        "standing", "state",
+        "job", "kind", "mode", "op", "outcome", "partition", "pchannel", "persisted", "proof", "rank",
+        "reason", "result", "standing", "state",
     }  # fmt: skip
     families = [one.labels for one in (*Counter, *Gauge, *Histogram, *LOGS)]
     for labels in families + [labels for _, labels in GAUGES.values()]:

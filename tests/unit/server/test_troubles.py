@@ -82,7 +82,7 @@ class Cluster:
             records=records, journals=[], answering=frozenset(), refusals={}, pchannels=[],
         )  # fmt: skip
         state = await self.backend.cluster()
-        found = status._facts(client, seen, [], state, of_mirrors=[], survey=Survey(**surveyed))
+        found = status._facts(client, seen, [], state, of_channels=[], survey=Survey(**surveyed))
         return found, status._lines({**found, "last_backup_at_ms": None})
 
     def series(self):

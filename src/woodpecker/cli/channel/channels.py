@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -12,6 +14,7 @@ from woodpecker.base.host.local_paths import read_small
 from woodpecker.base.text import decode_text, lines_of_text, one_line
 from woodpecker.cli.channel import policy
 from woodpecker.cli.channel.sizes import print_sizes, read_points
+from woodpecker.cli.common import confirming
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.completion import channel_names
@@ -33,6 +36,8 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel as ClientChannel
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.client.cluster.admin import AdminClient
+    from woodpecker.streaming.client.environment import Environment
+    from woodpecker.streaming.client.replicas.descriptions import ReplicaDescription
     from woodpecker.streaming.requests import Channel, CursorState
 
 ChannelName = Annotated[
@@ -298,13 +303,12 @@ def bookmark(ctx: typer.Context, name: ChannelName) -> None:
 
 
 def describe(ctx: typer.Context, name: ChannelName) -> None:
-    """Show the settings, size, partitions and subscriptions of a channel."""
+    """Show the settings, size, partitions, subscriptions and replicas of a channel."""
     session: Session = ctx.obj
 
     async def work(admin: AdminClient) -> dict[str, Any]:
         from woodpecker.kafka.topics.topic_settings import caveats_of
         from woodpecker.streaming.client.policy import compaction_of
-        from woodpecker.streaming.client.replicas.descriptions import snapshot_bytes
         from woodpecker.streaming.core.channels.protection import is_protected
         from woodpecker.streaming.core.mirror.source import source_of
         from woodpecker.streaming.requests import ListCursors
@@ -314,6 +318,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
         parts, (first, *others) = await read_points(admin, info, what)
         cursors = ListCursors(pchannel=info.pchannel, vcid=info.vcid)
         listed = await admin.ask_owner(info.pchannel, cursors, what)
+        replicas = None if info.topic else await _replicas_of(admin.environment, name)
         position, source = first.position, source_of(info.attributes)
         return {
             **_facts(info),
@@ -323,6 +328,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
             "not_enforced": caveats_of(info),
             "read_point": {"seq": position.seq, "tick": position.tick, "term": position.term},
             "cursors": list(map(_cursor, listed.cursors)),
+            "replicas": replicas,
             "parts": [
                 {"vcid": partition.vcid, "pchannel": partition.pchannel} for partition in parts
             ],
@@ -330,9 +336,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
             "own_bytes": sum(point.own_bytes for point in (first, *others)),
             "stored_bytes": sum(point.stored_bytes for point in (first, *others)),
             "archived_bytes": sum(point.archived_bytes for point in (first, *others)),
-            "snapshot_bytes": 0
-            if info.topic
-            else (await snapshot_bytes(admin.environment, name))[name],
+            "snapshot_bytes": sum(replica.stored_bytes for replica in replicas or ()),
         }
 
     found = with_admin(session, work)
@@ -342,7 +346,17 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
         _print_description(name, found)
 
 
+async def _replicas_of(env: Environment, name: str) -> Sequence[ReplicaDescription] | None:
+    """Return a channel's replicas, or None if the service does not tell."""
+    from woodpecker.streaming.client.replicas.descriptions import describe_replicas
+
+    with suppress(InvalidRequest, NotFound):
+        return await describe_replicas(env, name)
+    return None
+
+
 def _print_description(name: str, found: dict[str, Any]) -> None:
+    from woodpecker.cli.channel.replicas import summary
     from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX
 
     del found["epoch"]  # for Kafka's clients only
@@ -358,6 +372,8 @@ def _print_description(name: str, found: dict[str, Any]) -> None:
     found["cursors"] = "\n".join(
         f"{c['cursor']}: acknowledged up to seq {c['seq']}.{c['index']}" for c in cursors
     )
+    if described := found.pop("replicas"):
+        found["replicas"] = "\n".join(map(summary, described))
     found["mode"] = found["mode"] or "that of the cluster"
     found["compaction"] = policy.compaction_text(found["compaction"])
     if source := found.pop("mirror"):
@@ -483,10 +499,16 @@ def delete(
         bool, typer.Option("--missing-ok", help="Succeed if the channel does not exist.")
     ] = False,
 ) -> None:
-    """Delete a channel with all its messages and subscriptions."""
+    """Delete a channel with all its messages, subscriptions and replicas' snapshots."""
     session: Session = ctx.obj
     session.writable()
-    confirm(f"delete channel {name} and all of its messages", yes=yes)
+    if confirming.can_ask() and not yes:
+        from woodpecker.cli.channel.replicas import summary
+
+        found = with_admin(session, lambda admin: _replicas_of(admin.environment, name))
+        for replica in found or ():
+            print(f"This also deletes replica {summary(replica)}.", file=sys.stderr)
+    confirm(f"delete channel {name} and all of its messages and snapshots", yes=yes)
 
     async def work(client: StreamingClient) -> None:
         try:

@@ -46,7 +46,7 @@ OPTIONAL_S = 2.6
 COORDINATOR = "the coordinator's findings"
 SAME_STORE = "whether the members use this store or a copy"
 JOURNALS = "whether the journals answer, for which their heartbeats stand in"
-MIRRORS = "the mirrors"
+MIRRORS, REPLICAS = "the mirrors", "the replicas"
 PORTS = "the open ports"
 
 
@@ -79,7 +79,7 @@ class StatusSnapshot:
     cluster: Cluster
     manifests: Mapping[str, Manifest]
     state: ClusterState | None
-    of_mirrors: Sequence[Need]
+    of_channels: Sequence[Need]
     survey: Survey
     backup_ms: int | None
     left_out: Sequence[str]
@@ -92,7 +92,7 @@ class _Service:
     records: Sequence[NodeRecord]
     members: Sequence[dict[str, Any]]
     state: ClusterState | None = None
-    of_mirrors: Sequence[Need] = ()
+    of_channels: Sequence[Need] = ()
     open_ports: Sequence[Need] = ()
 
 
@@ -158,7 +158,7 @@ async def take(session: Session, client: Client, *, is_hurried: bool = False) ->
         cluster=_cluster(client, service, journals, pchannels),
         manifests=manifests,
         state=service.state,
-        of_mirrors=service.of_mirrors,
+        of_channels=service.of_channels,
         survey=replace(survey, open_ports=service.open_ports),
         backup_ms=None if backup is None else backup.started_ms,
         left_out=sorted(deadline.left_out),
@@ -243,11 +243,11 @@ async def _ask_service(
 
     async def ask_all(members: Sequence[dict[str, Any]]) -> _Service:
         running = {member["node"]: member["address"] for member in members if member["answers"]}
-        (state, of_mirrors), ports = await both(
+        (state, of_channels), ports = await both(
             _ask_leader(client, list(running.values()), access, deadline), probe(running)
         )
         return _Service(
-            records=records, members=members, state=state, of_mirrors=of_mirrors, open_ports=ports
+            records=records, members=members, state=state, of_channels=of_channels, open_ports=ports
         )
 
     async with stream_nodes.dialing(access) as dialer:
@@ -270,27 +270,34 @@ async def _ask_service(
     if not others:
         return found
     # What they have said is about the other store.
-    deadline.left_out -= {COORDINATOR, MIRRORS, PORTS}
+    deadline.left_out -= {COORDINATOR, MIRRORS, REPLICAS, PORTS}
     return await ask_all(await stream_nodes.without_strangers(records, found.members, others))
 
 
 async def _ask_leader(
     client: Client, addresses: list[str], access: Access, deadline: Deadline
 ) -> tuple[ClusterState | None, Sequence[Need]]:
-    """What the coordinator knows, or None if no member answers, and what the mirrors need."""
+    """What the coordinator knows, or None if no member answers, and what mirrors and replicas need."""
     from woodpecker.cli.cluster.assignments import cluster_state
     from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
+    from woodpecker.server.findings.replicas import find_replica_needs
 
-    state, needs = None, list["Need"]()
+    state, needs = None, dict[str, list["Need"]]()
 
     async def of_mirrors(admin: AdminClient) -> list[Need]:
         now_ms, topics = client.environment.runtime.now_us() // 1000, await admin.mirrors.topics()
         return mirror_needs(await mirrors_among(admin.mirrors, topics, now_ms), now_ms)
 
+    async def check(what: str, finding: Awaitable[list[Need]]) -> None:
+        needs[what] = await deadline.run(what, finding, [])
+
     async def work(admin: AdminClient) -> None:
-        nonlocal state, needs
+        nonlocal state
         state = await cluster_state(admin)
-        needs = await deadline.run(MIRRORS, of_mirrors(admin), [])
+        await both(
+            check(MIRRORS, of_mirrors(admin)),
+            check(REPLICAS, find_replica_needs(admin.environment)),
+        )
 
     if addresses:
         try:
@@ -298,5 +305,6 @@ async def _ask_leader(
                 async with asyncio.timeout(LEADER_S):
                     await work_with_admin(addresses, access, work)
         except TimeoutError:
-            deadline.left_out.add(COORDINATOR if state is None else MIRRORS)
-    return state, needs
+            unchecked = {MIRRORS, REPLICAS} - needs.keys()
+            deadline.left_out |= {COORDINATOR} if state is None else unchecked
+    return state, [*needs.get(MIRRORS, ()), *needs.get(REPLICAS, ())]

@@ -54,7 +54,7 @@ async def report(session: Session, client: Client, *, is_hurried: bool = False) 
     seen = await take(session, client, is_hurried=is_hurried)
     return _facts(
         client, seen.cluster, log_parts(seen.cluster, seen.manifests, seen.state), seen.state,
-        of_mirrors=seen.of_mirrors, survey=seen.survey, backup_ms=seen.backup_ms,
+        of_channels=seen.of_channels, survey=seen.survey, backup_ms=seen.backup_ms,
         left_out=seen.left_out,
     )  # fmt: skip
 
@@ -152,7 +152,7 @@ def _facts(
     parts: Sequence[Part],
     state: ClusterState | None,
     *,
-    of_mirrors: Sequence[Need],
+    of_channels: Sequence[Need],
     survey: Survey,
     backup_ms: int | None = None,
     left_out: Sequence[str] = (),
@@ -161,7 +161,7 @@ def _facts(
 
     seen = Observed(
         now_ms=client.environment.runtime.now_us() // 1000, state=state, journals=cluster.journals,
-        answering=cluster.answering, parts=parts, of_mirrors=of_mirrors, survey=survey,
+        answering=cluster.answering, parts=parts, of_channels=of_channels, survey=survey,
         gaps=[*_refusing(cluster), *_unchecked(left_out)], backup_ms=backup_ms,
     )  # fmt: skip
     needs = findings_of(seen, may_see_rules=True)

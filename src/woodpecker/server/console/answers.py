@@ -264,6 +264,72 @@ class ChannelDetail(Answer):
     mirror: Mirror | None = None
 
 
+class ReplicaNode(Answer):
+    """One open replica, by its last report, whose age is ``silent_ms``.
+
+    ``state`` is loading, catching up, following or failed. ``lag_ms`` is the age of the oldest
+    message that it had not applied then. An unknown lag is null.
+    """
+
+    name: str
+    state: str
+    is_stuck: bool
+    is_saving: bool
+    lag_messages: int | None
+    lag_ms: int | None
+    silent_ms: int
+    failed_saves: int
+    error: str | None
+
+
+class ReplicaSnapshot(Answer):
+    """A snapshot. A retired one was replaced, and stays only for a node that still uses it."""
+
+    number: int
+    saved_at_ms: int | None
+    age_ms: int | None
+    size_bytes: int
+    messages: int
+    node: str
+    log: str | None
+    damage: str | None
+    is_retired: bool
+
+
+class Replica(Answer):
+    """The replicas with one name. ``partition`` is null unless they follow only that one.
+
+    ``problem`` says why the service cannot trim the channel or delete old snapshots.
+    """
+
+    name: str
+    partition: int | None
+    holds_messages: bool
+    keep_snapshots: int
+    keep_history_ms: int
+    trim: bool
+    stored_bytes: int
+    nodes: list[ReplicaNode]
+    snapshots: list[ReplicaSnapshot]
+    problem: str | None
+
+
+class Replicas(Answer):
+    """The replicas of a channel and of its partitions."""
+
+    channel: str
+    replicas: list[Replica]
+
+
+class Broadcast(Answer):
+    """The broadcast that wrote a message. A barrier has one copy in each of its ``partitions``."""
+
+    id: int
+    key: str | None
+    is_barrier: bool
+    partitions: list[int]
+
+
 class Message(msgspec.Struct, kw_only=True, omit_defaults=True):
     """A message, as ``woodpecker consume --format jsonl`` prints it, with its size and Kafka offset.
 
@@ -293,6 +359,7 @@ class Message(msgspec.Struct, kw_only=True, omit_defaults=True):
     decoded_payload: str | None = None
     decoded_bytes: int | None = None
     decode_error: str | None = None
+    broadcast: Broadcast | None = None
 
 
 class Messages(Answer):

@@ -400,6 +400,13 @@ def shown(
             found["properties"] = [(name.decode(), value.decode()) for name, value in message.pairs]
         except UnicodeDecodeError:
             found["properties_base64"] = [(_base64(n), _base64(v)) for n, v in message.pairs]
+    if (origin := message.broadcast) is not None:
+        found["broadcast"] = answers.Broadcast(
+            id=origin.id,
+            key=origin.key,
+            is_barrier=origin.is_barrier,
+            partitions=list(origin.partitions),
+        )
     return answers.Message(
         place="" if message.is_ephemeral else position_text(message.position),
         tick=message.tick,

@@ -11,6 +11,7 @@ from dataclasses import asdict
 from prometheus_client import CollectorRegistry
 
 from woodpecker import __version__
+from woodpecker.base.runtime.waves import both
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.log.metadata.last_backup import load_last_backup
@@ -41,6 +42,7 @@ from woodpecker.server.findings.attention import (
 from woodpecker.server.findings.findings import Observed, Survey, findings_of
 from woodpecker.server.findings.health_notices import is_beating
 from woodpecker.server.findings.need import Need
+from woodpecker.server.findings.replicas import find_replica_needs
 from woodpecker.server.findings.survey import stop_reason, survey
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.codec.records import NODES
@@ -77,11 +79,11 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
     state = await _state(backend, store)
     serving = [pchannel.status for pchannel in state.pchannels if pchannel.status is not None]
     backup_ms, channels, kinds = None, 0, dict[str, Kind]()
-    journals, of_mirrors = list[NodeRecord](), list[Need]()
+    journals, of_channels = list[NodeRecord](), list[Need]()
     async with _despite_outage(state) as missing:
         journals = await _journals(backend, store)
         backup_ms = await _backup_ms(backend, store)
-        channels, of_mirrors = await backend.shared(
+        channels, of_channels = await backend.shared(
             "channels", COUNT_MS, lambda: _channels(backend)
         )
         kinds = await backend.shared("modes", RECORDS_MS, lambda: _kinds(store, state.pchannels))
@@ -93,7 +95,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
     answering = frozenset(journal.node for journal in journals if is_beating(journal, now_ms))
     seen = Observed(
         now_ms=now_ms, state=state, journals=journals, answering=answering, parts=parts,
-        of_mirrors=of_mirrors, survey=surveyed, gaps=missing, backup_ms=backup_ms,
+        of_channels=of_channels, survey=surveyed, gaps=missing, backup_ms=backup_ms,
     )  # fmt: skip
     writable = len(writable_journals(journals, answering))
     in_bucket = is_billed(store.environment.url)
@@ -189,11 +191,14 @@ def _by_mode(
 
 
 async def _channels(backend: Backend) -> tuple[int, list[Need]]:
-    """Return the number of channels, and what the mirrors among them need."""
+    """Return the number of channels, and what their mirrors and replicas need."""
     async with backend.service() as client:
         mirrors, now_ms = Mirrors(client.environment), backend.runtime.now_us() // 1000
         topics = await mirrors.topics()
-        return len(topics), mirror_needs(await mirrors_among(mirrors, topics, now_ms), now_ms)
+        found, of_replicas = await both(
+            mirrors_among(mirrors, topics, now_ms), find_replica_needs(client.environment)
+        )
+        return len(topics), mirror_needs(found, now_ms) + of_replicas
 
 
 async def history(backend: Backend, _: Asked) -> History:
@@ -231,7 +236,7 @@ async def _of_store(backend: Backend, store: Client) -> answers.Overview:
     backup_ms = await _backup_ms(backend, store)
     seen = Observed(
         now_ms=backend.runtime.now_us() // 1000, state=None, journals=journals,
-        answering=frozenset(), parts=(), of_mirrors=(), survey=surveyed, gaps=gaps,
+        answering=frozenset(), parts=(), of_channels=(), survey=surveyed, gaps=gaps,
         backup_ms=backup_ms,
     )  # fmt: skip
     return answers.Overview(

@@ -41,6 +41,7 @@ class Observed:
     Attributes:
         state: None if no coordinator answers.
         answering: the names of the journals that are known to run.
+        of_channels: the findings about mirrors and replicas.
         gaps: notices of what this observer could not see.
         backup_ms: when the last good backup began, 0 if none is left, or None if none is recorded.
     """
@@ -50,7 +51,7 @@ class Observed:
     journals: Sequence[JournalRecord]
     answering: frozenset[str]
     parts: Sequence[Part]
-    of_mirrors: Sequence[Need]
+    of_channels: Sequence[Need]
     survey: Survey
     gaps: Sequence[Need]
     backup_ms: int | None
@@ -66,7 +67,7 @@ def findings_of(seen: Observed, *, may_see_rules: bool) -> list[Need]:
     if survey.stop_reason:
         found.append(Need(level=PROBLEM, text=survey.stop_reason, command="woodpecker repair"))
     found += [Need(level=PROBLEM, text=hold.text, command=hold.command) for hold in survey.holds]
-    found += [*seen.gaps, *seen.of_mirrors, *survey.open_ports]
+    found += [*seen.gaps, *seen.of_channels, *survey.open_ports]
     if seen.backup_ms == 0:
         found.append(
             Need(level=NOTICE, text="No good backup is left.", command="woodpecker docs recovery")

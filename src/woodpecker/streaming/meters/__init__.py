@@ -9,4 +9,5 @@ seconds, and ``board.py`` chooses the names that get a series. A scrape only add
 the leaders that still serve (``server/named_metrics.py``). The node that stores a group's offsets
 asks the leaders where their partitions end, and reports the whole lag. In a large cluster, it asks
 only those whose logs have changed.
+The leader of the first log asks the coordinator for the replicas.
 """

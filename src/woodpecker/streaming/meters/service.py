@@ -10,6 +10,7 @@ from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.meters.groups import GroupMeter
 from woodpecker.streaming.meters.mirrors import MirrorMeter
+from woodpecker.streaming.meters.replicas import ReplicaMeter
 from woodpecker.streaming.meters.sinks import SinkMeter
 from woodpecker.streaming.meters.subscriptions import SubscriptionMeter
 from woodpecker.streaming.meters.topics import TopicMeter
@@ -36,6 +37,7 @@ class Meters:
         self.subscriptions = SubscriptionMeter(limit, runtime)
         self.mirrors = MirrorMeter(limit, runtime)
         self.sinks = SinkMeter(limit, runtime)
+        self.replicas = ReplicaMeter(limit, env)
         self._node = node
         self._env = env
         self._interval_ms = settings.metrics_interval_ms
@@ -46,6 +48,7 @@ class Meters:
             "measure subscriptions": self.subscriptions.measure,
             "measure mirrors": self.mirrors.measure,
             "measure sinks": self.sinks.measure,
+            "measure replicas": self.replicas.measure,
         }
         self._tasks: list[asyncio.Task[None]] = [
             runtime.spawn(self._repeat(what, work), what) for what, work in rounds.items()

@@ -6,6 +6,7 @@ import { Listing } from "./listing.js";
 import { MessagesPart } from "./messages.js";
 import { PartitionsPart, SettingsPart } from "./partitions.js";
 import { ChannelLink, Facts, State, Text, Trouble, channelLink } from "./parts.js";
+import { ReplicasPart } from "./replicas.js";
 import { SubscriptionsPart } from "./subscriptions.js";
 import { bytes, count, moment, span } from "./text.js";
 import { TopicTransactions } from "./transactions.js";
@@ -14,6 +15,7 @@ const TABS = [
   ["", "Messages", MessagesPart],
   ["partitions", "Partitions", PartitionsPart],
   ["subscriptions", "Consumers", SubscriptionsPart],
+  ["replicas", "Replicas", ReplicasPart],
   ["settings", "Settings", SettingsPart],
 ];
 

@@ -174,6 +174,18 @@ function Stored({ name, wanted, form, isAll, partitions, onPage }) {
   `;
 }
 
+// Each partition has a copy of a barrier, which replicas apply once. Only the first copy gets a row.
+function withBarriersOnce(messages) {
+  const seen = new Set();
+  return messages.filter(({ broadcast }) => !broadcast?.is_barrier || (!seen.has(broadcast.id) && seen.add(broadcast.id)));
+}
+
+function broadcastText({ id, key, is_barrier: isBarrier, partitions }) {
+  const named = key === null ? String(id) : `${id} (key ${key})`;
+  if (!isBarrier) return `Broadcast ${named}`;
+  return `Barrier ${named} across ${numbered(partitions.length, "partition")}, which a replica applies once`;
+}
+
 function Rows({ name, messages, form, empty, undecoded, quota }) {
   const reason = undecoded || messages.find((message) => message.decode_error)?.decode_error;
   const warning = html`
@@ -186,7 +198,7 @@ function Rows({ name, messages, form, empty, undecoded, quota }) {
       <span>Partition</span><span>Offset</span><span>Time (${ZONE})</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
     </div>
     <ol>
-      ${messages.map(
+      ${withBarriersOnce(messages).map(
         (message) => html`<li key=${`${message.partition ?? 0} ${message.place || message.tick}`}>
           <${Row} name=${name} message=${message} form=${form} />
         </li>`,
@@ -231,6 +243,7 @@ function Row({ name, message, form }) {
       <span>${message.type && html`<${Text} value=${message.type} />`}</span>
       <span>${bytes(message.size_bytes)}</span>
       <span class="payload"><bdi>${lineOf(message, form)}</bdi></span>
+      ${message.broadcast && html`<span class="reason"><${Text} value=${broadcastText(message.broadcast)} /></span>`}
       ${letter && html`<span class="reason">Failed in <${Text} value=${letter.queue} />: <${Text} value=${letter.reason.replace(/\s+/g, " ")} /></span>`}
     </summary>
     ${isOpen && html`<${Whole} name=${name} message=${message} form=${form} />`}

@@ -1,0 +1,69 @@
+"""The findings about replicas: nodes that are stuck, and snapshots that fail."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+
+from woodpecker.base.text import counted, first_few, one_line
+from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.server.findings.attention import NOTICE, PROBLEM, span_text
+from woodpecker.server.findings.need import Need
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.replicas import health
+from woodpecker.streaming.client.replicas.descriptions import (
+    ReplicaDescription,
+    ReplicaNode,
+    describe_replicas,
+)
+from woodpecker.streaming.requests.replicas import FAILED, LOADING
+
+SHOWN = 5
+LIST = "woodpecker replica list"
+
+
+async def find_replica_needs(env: Environment) -> list[Need]:
+    """Ask the coordinator for the replicas, and judge them."""
+    try:
+        return replica_needs(await describe_replicas(env))
+    except InvalidRequest:
+        return []  # a coordinator of 0.6.0 knows no replicas
+    except WoodpeckerError as error:
+        text = one_line(f"The replicas could not be checked: {error}.")
+        return [Need(level=NOTICE, text=text, command=LIST)]
+
+
+def replica_needs(replicas: Sequence[ReplicaDescription]) -> list[Need]:
+    """Return a few findings, however many tenants one fault affects."""
+    found = [(replica, text) for replica in replicas for text in _troubles(replica)]
+    needs = [
+        Need(level=PROBLEM, text=one_line(text), command=_command(replica))
+        for replica, text in found[:SHOWN]
+    ]
+    if others := dict.fromkeys(replica.channel for replica, _ in found[SHOWN:]):
+        text = f"Replicas of {first_few(others)} also have stuck nodes or failing snapshots."
+        needs.append(Need(level=PROBLEM, text=one_line(text), command=LIST))
+    return needs
+
+
+def _troubles(replica: ReplicaDescription) -> Iterator[str]:
+    named = f"replica {replica.name} of {replica.channel}"
+    if stuck := sorted(filter(health.is_stuck, replica.nodes), key=health.stuck_s, reverse=True):
+        more = f" It has {counted(len(stuck), 'node')} that need attention." if stuck[1:] else ""
+        yield f"Node {stuck[0].name} of {named} {_plight(stuck[0])}.{more}"
+    if faults := health.snapshot_faults(replica):
+        yield f"The snapshots of {named} need attention, because {faults[0]}."
+
+
+def _plight(node: ReplicaNode) -> str:
+    if node.state == FAILED:
+        return f"has failed: {node.error}"
+    if node.state == LOADING:
+        return f"has been loading for {span_text(int(node.unmoved_s // 60))}"
+    return f"is {span_text(int(node.lag_s or 0) // 60)} behind"
+
+
+def _command(replica: ReplicaDescription) -> str:
+    words = ["woodpecker", "replica", "describe", replica.channel, replica.name]
+    partition = [] if replica.partition is None else ["--partition", str(replica.partition)]
+    return shlex.join(words + partition)
