@@ -479,7 +479,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     ),
     (
         requests.ListCursors(pchannel="p0", vcid=5),
-        requests.CursorList(cursors=[_CURSOR, _CURSOR], holds=[_HOLD]),
+        requests.CursorList(cursors=[_CURSOR, _CURSOR], holds=[_HOLD], has_had_holds=True),
     ),
     (requests.DeleteCursor(pchannel="p0", vcid=5, cursor="mailer"), _DONE),
     (

@@ -40,21 +40,25 @@ class Inheriting:
         """Give the partitions that no client knows yet exactly the channel's subscriptions."""
         partitions = await self._in_order(topic, count)
         added = partitions[topic.partitions :]
-        wanted, _ = await self._survey(partitions[: topic.partitions])
+        first = await self._cursors_of(topic)
+        wanted, _ = await self._survey(partitions[: topic.partitions], first)
         found = await self._list(added)
         for partition, own in zip(added, found, strict=True):
             for name in inheritance.outdated(own, wanted):
                 await self._delete(partition, name, own.pop(name))
         await self._fill(added, found, wanted)
-        await self._inherit_holds(topic, added)
+        if first.has_had_holds:
+            await self._holds.inherit(topic, added)
 
     async def cover(self, topic: VchannelRecord) -> VchannelRecord:
         """Add the subscriptions that any partition lacks, and return the channel's new record."""
         partitions = await self._in_order(topic, topic.partitions)
-        wanted, found = await self._survey(partitions)
+        first = await self._cursors_of(topic)
+        wanted, found = await self._survey(partitions, first)
         if wanted:
             await self._fill(partitions, found, wanted)
-        await self._inherit_holds(topic, partitions[topic.covered or 1 :])
+        if first.has_had_holds:
+            await self._holds.inherit(topic, partitions[topic.covered or 1 :])
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             if before is None or before.vcid != topic.vcid:
@@ -73,15 +77,6 @@ class Inheriting:
         in_first, in_last = await self._list([topic, last])
         return not in_first.keys() <= in_last.keys()
 
-    async def _inherit_holds(self, topic: VchannelRecord, added: Sequence[VchannelRecord]) -> None:
-        async def has_any(partition: VchannelRecord) -> bool:
-            # Unlike ``ListHolds``, members of the release before answer this.
-            listing = requests.ListCursors(pchannel=partition.pchannel, vcid=partition.vcid)
-            return bool((await self._ask(partition, listing)).holds)
-
-        if any(await in_waves(has_any, [topic, *added], CHANGED_AT_ONCE)):
-            await self._holds.inherit(topic, added)
-
     async def _in_order(self, topic: VchannelRecord, count: int) -> list[VchannelRecord]:
         by_name = {record.name: record for record in (topic, *await self._partitions.of(topic))}
         try:
@@ -90,12 +85,12 @@ class Inheriting:
             raise _deleted(topic) from None
 
     async def _survey(
-        self, partitions: Sequence[VchannelRecord]
+        self, partitions: Sequence[VchannelRecord], first: requests.CursorList
     ) -> tuple[Subscriptions, list[Subscriptions]]:
         """Return the whole channel's subscriptions and, if it has any, those of each partition."""
         topic = partitions[0]
         # Partition 0 is read first, because clients create a subscription there last.
-        found = await self._list([topic])
+        found = [await self._subscriptions_of(topic, first)]
         if not found[0]:
             return {}, []
         found += await self._list(partitions[1:])
@@ -133,9 +128,15 @@ class Inheriting:
     async def _list(self, partitions: Sequence[VchannelRecord]) -> list[Subscriptions]:
         return await in_waves(self._subscriptions_of, partitions, CHANGED_AT_ONCE)
 
-    async def _subscriptions_of(self, partition: VchannelRecord) -> Subscriptions:
+    async def _cursors_of(self, partition: VchannelRecord) -> requests.CursorList:
+        listing = requests.ListCursors(pchannel=partition.pchannel, vcid=partition.vcid)
+        return await self._ask(partition, listing)
+
+    async def _subscriptions_of(
+        self, partition: VchannelRecord, cursors: requests.CursorList | None = None
+    ) -> Subscriptions:
         pchannel, vcid = partition.pchannel, partition.vcid
-        cursors = await self._ask(partition, requests.ListCursors(pchannel=pchannel, vcid=vcid))
+        cursors = cursors or await self._cursors_of(partition)
         found: Subscriptions = {cursor.cursor: cursor.where for cursor in cursors.cursors}
         try:
             queues = await self._ask(partition, requests.ListQueues(pchannel=pchannel, vcid=vcid))

@@ -124,6 +124,7 @@ class CursorList:
 
     cursors: Sequence[CursorState]
     holds: Sequence[ReplicaHold] = ()
+    has_had_holds: bool = False  # now or earlier, so other partitions may have some too
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -657,12 +657,14 @@ class ListCursorsRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
 
 class CursorList(_message.Message):
-    __slots__ = ("cursors", "holds")
+    __slots__ = ("cursors", "holds", "has_had_holds")
     CURSORS_FIELD_NUMBER: _ClassVar[int]
     HOLDS_FIELD_NUMBER: _ClassVar[int]
+    HAS_HAD_HOLDS_FIELD_NUMBER: _ClassVar[int]
     cursors: _containers.RepeatedCompositeFieldContainer[CursorState]
     holds: _containers.RepeatedCompositeFieldContainer[_values_pb2.ReplicaHold]
-    def __init__(self, cursors: _Optional[_Iterable[_Union[CursorState, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[_values_pb2.ReplicaHold, _Mapping]]] = ...) -> None: ...
+    has_had_holds: bool
+    def __init__(self, cursors: _Optional[_Iterable[_Union[CursorState, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[_values_pb2.ReplicaHold, _Mapping]]] = ..., has_had_holds: bool = ...) -> None: ...
 
 class DeleteCursorRequest(_message.Message):
     __slots__ = ("pchannel", "vcid", "cursor")

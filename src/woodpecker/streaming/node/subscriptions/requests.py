@@ -151,9 +151,11 @@ async def list_cursors(serving: Serving, request: requests.ListCursors) -> reque
     """List the subscriptions of one channel, or of all if vcid is 0."""
     store = await serving.subscriptions.store()
     found = await store.all(request.vcid)
+    holds = holds_in(serving.sequencer.fold, request.vcid)
     return requests.CursorList(
         cursors=[_answer(key, found[key]) for key in sorted(found)],
-        holds=holds_in(serving.sequencer.fold, request.vcid),
+        holds=holds,
+        has_had_holds=bool(holds) or request.vcid in serving.sequencer.fold.releases,
     )
 
 
