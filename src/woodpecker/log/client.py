@@ -149,7 +149,8 @@ class Client:
             force: Delete the log without fencing its last writer. Use this if that writer's host is
                 gone. If the writer is still running, a few of its appends may be acknowledged but
                 never be readable. ``force`` also allows deleting a log in which a service keeps its
-                data, or the replica of a channel its snapshots.
+                channels, or one that a channel's replica has as ``snapshots``. That loses the state
+                of all messages that the replica has trimmed.
         Raises:
             NotFound: There is no such log.
             InvalidRequest: A service keeps its data in the log, or a channel's replica its snapshots.

@@ -339,7 +339,7 @@ def delete(
         typer.Option(
             "--force",
             help="Delete the log even if its writer cannot be fenced, a service uses it, or it has "
-            "the snapshots of channels' replicas.",
+            "the snapshots of channels' replicas, which loses the state of their trimmed messages.",
         ),
     ] = False,
     yes: Yes = False,

@@ -38,14 +38,16 @@ def guest_in(cursor: str, data: bytes) -> Guest | None:
     return None
 
 
-async def note_guest(env: Environment, manifest: Manifest, guest: Guest) -> None:
-    """Create or update a guest's cursor. Raises: Unavailable, OutcomeUnknown."""
+async def note_guest(
+    env: Environment, manifest: Manifest, guest: Guest, *, replaces: bool = True
+) -> None:
+    """Create a guest's cursor, or update it if it ``replaces`` one. Raises: Unavailable, OutcomeUnknown."""
     # The snapshots need none of this log's entries.
     wanted = records.Cursor(position=manifest.next_seq, data=records.encode_guest(guest))
     await _cursors(env).change(
         manifest.log_id,
         guests.cursor_name(guest.prefix),
-        lambda found: None if found is not None and found.data == wanted.data else wanted,
+        lambda found: wanted if found is None or (replaces and found.data != wanted.data) else None,
     )
 
 

@@ -13,6 +13,7 @@ A backup:
    and the backup is incomplete.
 4. ``copying.py`` copies each log up to its end, while ``checking.py`` compares its objects with the
    service's checksums. Whatever fails is listed in the backup, which is then incomplete.
+   ``replicas.py`` chooses and checks the snapshots of channels.
 
 A backup to a place:
 
@@ -41,7 +42,8 @@ A restore of one channel:
    ``comparing.py`` says what differs. ``extracting.py`` folds the logs where they lie in the backup
    (``stored_logs.py``), and reads only the channel's slices and its newest messages.
 2. ``channels.py`` writes those into the archive of a new log (``new_log.py``), saves a checkpoint
-   that lists the partitions, and sends the groups their offsets. No client can see any of that yet.
+   that lists the partitions, and sends the groups their offsets. ``channel_replicas.py`` copies the
+   snapshots. No client can see any of that yet.
 3. ``streaming/coordinator/restoring.py`` adopts the log, by the rules of
    ``streaming/core/backup/adoption.py``, and the topic appears with all its partitions.
 """

@@ -115,7 +115,10 @@ class ChannelRestore:
         """
         await require_served_level(self._records)
         await self._load_sources()
-        await self._replicas.load()
+        has_replicas = await find_level(self._records) >= REPLICAS
+        await self._replicas.load(self._env.runtime.now_us() // 1000, adopts=has_replicas)
+        if self._replicas.found and not has_replicas:
+            raise InvalidRequest(needs_level("restoring a channel that has replicas", REPLICAS))
         topic = await self._topic(ages)
         if await self._is_there(topic, ages):
             return None
@@ -133,8 +136,6 @@ class ChannelRestore:
             raise
 
     async def _restore(self, topic: VchannelRecord) -> RestoredChannel:
-        if self._replicas.found and await find_level(self._records) < REPLICAS:
-            raise InvalidRequest(needs_level("restoring a channel that has replicas", REPLICAS))
         homes, decided = await self._homes()
         mode, count = mode_of(topic.attributes), topic.partitions
         begin = BeginRestore(name=topic.name, partitions=count, mode=mode)
@@ -317,10 +318,10 @@ class ChannelRestore:
         return homes, set[rules.Txn]().union(*map(rules.committing, homes))
 
     def _left_out(self) -> set[str]:
-        """Name the subscriptions of sinks if the topic gets a new name, which no sink knows."""
+        """Name the subscriptions that holds replace, and with a new name also those of sinks."""
         if self._partitions[0].name == self._name:
-            return set()
-        return {
+            return self._replicas.replaced
+        return self._replicas.replaced | {
             name
             for partition, source in zip(self._partitions, self._sources, strict=True)
             for _, name in source.subscriptions.keys_of(partition.vcid)

@@ -46,6 +46,7 @@ from woodpecker.log.metadata.last_backup import note_backup
 from woodpecker.log.replicas.channel_snapshots import listings_in
 from woodpecker.log.rules.channel_snapshots import Listing
 from woodpecker.log.rules.manifest import Manifest
+from woodpecker.log.rules.service_logs import may_be_hidden
 from woodpecker.log.upkeep.held_deletions import seeing_deleted
 from woodpecker.log.upkeep.holds import PATIENCE_S, holding
 from woodpecker.streaming.codec import records as codec
@@ -203,7 +204,7 @@ async def _copy_once(
         caveat=plan.caveat,
         lacks=texts_of(problems),
         short_logs=(*copier.short_logs, *copier.replicas.short_logs),
-        hidden_logs=tuple(sorted(plan.hidden.keys() & set(logs))),
+        hidden_logs=tuple(sorted({*plan.hidden, *filter(may_be_hidden, plan.lost)})),
         is_checked=True,
     )
     return backup, problems

@@ -54,7 +54,7 @@ class Backup:
     ``caveat`` says why the backup is not one moment of the service. It is empty if the backup is.
     ``lacks`` says what is missing or was damaged in the store. It is empty for a good backup.
     ``short_logs`` names those of its logs that may lack acknowledged entries, or a snapshot.
-    ``hidden_logs`` names those that have the records and snapshots of channels' replicas.
+    ``hidden_logs`` names the logs of channels' replicas, including those that it lacks.
     ``is_checked`` is False for a backup of a version that did not check archives.
     """
 

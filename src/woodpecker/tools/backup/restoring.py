@@ -18,8 +18,9 @@ from woodpecker.log.formats.records import RestoreRecord
 from woodpecker.log.handle import Log
 from woodpecker.log.rules.manifest import Options, Segment
 from woodpecker.streaming.codec import records as codec
-from woodpecker.streaming.coordinator.replicas.hidden_log import CLAIM
+from woodpecker.streaming.coordinator.replicas.hidden_log import CLAIM, HiddenLogs
 from woodpecker.streaming.core.backup.expiry import AgeLimits
+from woodpecker.streaming.core.replicas.names import vcid_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.tools.backup.core.catalog import Finished
 from woodpecker.tools.backup.index import Backup, Meter, Told
@@ -152,6 +153,10 @@ async def _restore(
         else:
             told(name, report)
             logs[name] = await client.open_log(name)
+    for name in backup.hidden_logs:
+        # Its channel still has the replicas' holds, for which a repair then makes new records.
+        if name not in logs and (vcid := vcid_of(name)):
+            await HiddenLogs(env).create(vcid)
     problems += await restore_service(client, backup, logs, ages)
     warn_of_retention(ages)
     return problems

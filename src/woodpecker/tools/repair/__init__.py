@@ -14,6 +14,8 @@ A streaming service with old metadata is repaired in three steps:
    ``streaming/core/channels/recovering.py`` the topics.
 3. ``service.py`` stores those records, and lets the members resume.
 
+``channel_replicas.py`` then lists the snapshots of channels again from their heads.
+
 What no log shows, members note in the bucket (``streaming/metadata/notes.py``): whether logins are
 demanded, which access is still valid, which topics are protected, Kafka's ids and the default
 retention. Before step 2, ``logins.py`` closes the service and takes removed access away again.

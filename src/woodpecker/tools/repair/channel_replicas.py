@@ -14,7 +14,6 @@ from woodpecker.log.cursor import cursors_of
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats.records import Cursor
 from woodpecker.streaming.codec.replicas import decode_head, decode_replica, encode_replica
-from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLogs
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.replicas import copies, names, rules
 from woodpecker.streaming.core.replicas.fitting import Channels
@@ -29,11 +28,6 @@ async def relist_channel(
 ) -> Findings:
     """Repair the records of one channel's replicas. Raises: the errors of the store."""
     hidden = await HiddenLogReader.find(env, topic.vcid)
-    if hidden is None and channels.holders(topic.name):
-        if dry_run:
-            return Findings(changes=[f"the replicas of channel {topic.name!r} get new records"])
-        await HiddenLogs(env).create(topic.vcid)
-        hidden = await HiddenLogReader.find(env, topic.vcid)
     if hidden is None:
         return Findings()
     return await _Relisting(env, channels, topic, hidden, dry_run=dry_run).run()

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from woodpecker.app.replica_checks import read_channels
 from woodpecker.app.unadopted_replicas import can_start, followed_by, is_usable
-from woodpecker.errors import Corrupt, NotFound
+from woodpecker.errors import Corrupt, NotFound, WoodpeckerError
 from woodpecker.log.cursor import cursors_of
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats import records
@@ -19,7 +19,8 @@ from woodpecker.log.replicas.snapshots import PART_BYTES
 from woodpecker.log.rules import snapshots
 from woodpecker.log.rules.channel_snapshots import HEAD, Head, Listing
 from woodpecker.log.rules.manifest import Manifest
-from woodpecker.log.rules.service_logs import service_of
+from woodpecker.log.rules.service_logs import is_hidden, service_of
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.core.replicas.fitting import Channels
 from woodpecker.tools.repair.channel_replicas import relist_channel
 from woodpecker.tools.repair.report import Findings
@@ -54,9 +55,16 @@ async def relist_for_channels(
     env: Environment, manifests: Iterable[Manifest], *, dry_run: bool
 ) -> Findings:
     """Give the replicas of channels the snapshots that their lists lack."""
-    findings, channels = Findings(), await _channels_if_readable(env)
-    for topic in channels.topics.values():
-        findings.add(await relist_channel(env, channels, topic, dry_run=dry_run))
+    findings, channels, manifests = Findings(), None, list(manifests)
+    if any(is_hidden(manifest) and not manifest.is_tombstone for manifest in manifests):
+        channels = await _channels_if_readable(env)
+        for topic in channels.topics.values():
+            try:
+                findings.add(await relist_channel(env, channels, topic, dry_run=dry_run))
+            except WoodpeckerError as error:
+                # A plan has already noted the logs that it must repair first.
+                if not (dry_run and isinstance(error, StaleMetadata)):
+                    findings.problems.append(f"the replicas of channel {topic.name!r}: {error}")
     for manifest in manifests:
         if manifest.deleting or service_of(manifest):
             continue
@@ -69,6 +77,7 @@ async def relist_for_channels(
             if is_fenced:
                 del listings[existing.owner.name]
         for listing in listings.values():
+            channels = channels or await _channels_if_readable(env)
             findings.add(await _relist_unadopted(log, listing, heads, channels, dry_run=dry_run))
     return findings
 

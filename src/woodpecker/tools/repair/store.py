@@ -97,7 +97,8 @@ async def plan_repair(
     current = [other for other in await all_manifests(env) if other.name not in names]
     for manifest in current:
         findings.add(await relist_snapshots(env, manifest, dry_run=True))
-    findings.add(await relist_for_channels(env, current, dry_run=True))
+    if not findings.problems:
+        findings.add(await relist_for_channels(env, current, dry_run=True))
     try:
         findings.add(
             await plan_service(

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.log.rules import guests
 from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
@@ -208,7 +209,7 @@ async def delete_replica(
         return
     for folder in reply.left:
         _log.warning(
-            "replica %r is deleted, but the service cannot reach log %r in %s: delete its objects "
-            "that begin with %r",
-            name, folder.log, folder.store, folder.prefix,
+            "replica %r is deleted, but the service cannot reach log %r in %s: to delete its "
+            "snapshots, run `woodpecker cursor delete %s %s --force` with that store",
+            name, folder.log, folder.store, folder.log, guests.cursor_name(folder.prefix),
         )  # fmt: skip

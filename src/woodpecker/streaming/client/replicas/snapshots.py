@@ -13,9 +13,11 @@ from typing import TypeVar
 from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.log.handle import environment_of, snapshot_log_of
 from woodpecker.log.objects import LogObjects
+from woodpecker.log.replicas.guests import note_guest
 from woodpecker.log.replicas.places import LogPlace, Place
 from woodpecker.log.replicas.transfer import Draft, Fetched, Transfer
 from woodpecker.log.rules import snapshot_parts
+from woodpecker.log.rules.guests import Guest, GuestSnapshot
 from woodpecker.log.rules.snapshot_parts import Contents, Form
 from woodpecker.log.upkeep import holds
 from woodpecker.streaming.adoption import hand_over
@@ -27,6 +29,7 @@ from woodpecker.streaming.client.replicas.options import ReplicaOptions
 from woodpecker.streaming.client.replicas.progress import Places
 from woodpecker.streaming.client.replicas.reports import PARTING_S, node_name
 from woodpecker.streaming.core.replicas.adoption import owner_of
+from woodpecker.streaming.core.replicas.copies import followed_name
 from woodpecker.streaming.core.replicas.garbage import FolderSweep, garbage
 from woodpecker.streaming.core.replicas.names import part_name
 from woodpecker.streaming.core.replicas.records import (
@@ -46,6 +49,7 @@ from woodpecker.streaming.requests.replicas import (
     AbortSave,
     BeginLoad,
     BeginSave,
+    DescribeReplicas,
     EndLoad,
     FinishSave,
     LoadBegun,
@@ -87,6 +91,7 @@ class Snapshots:
         self._options = options
         self._log = options.snapshots
         self._what = what
+        self._followed = f"{first.name}:0" if layout.is_first_alone else first.name
 
     async def _ask(self, request: Request[Reply], *, changes: bool = False) -> Reply:
         return await ask_coordinator(self._env, request, self._what, changes=changes)
@@ -212,6 +217,8 @@ class Snapshots:
 
         is_usable = lease.base is not None and lease.base.form in _FORMS
         base = _contents(lease.base) if lease.base and is_usable else None
+        if lease.folder.store:
+            await self._options.run(self._note_guest(lease.folder, None))
         contents = await draft.upload(self._place(self.ref.name, lease.folder), name_of, base)
         objects = [
             SnapshotObject(name=o.name, size=o.size_bytes, digest=o.digest)
@@ -240,9 +247,35 @@ class Snapshots:
         try:
             for sweep in sweeps:
                 if self._is_own(sweep.folder):
+                    listed = await self._listed_in(sweep.folder)
+                    await self._options.run(self._note_guest(sweep.folder, listed))
                     await self._options.run(self._delete_garbage(sweep))
         except WoodpeckerError as error:
             _log.warning("%s could not delete its old snapshots: %s", self._what, error)
+
+    async def _listed_in(self, folder: SnapshotFolder) -> tuple[GuestSnapshot, ...]:
+        found = await self._ask(DescribeReplicas(channel=self.ref.channel))
+        return tuple(
+            GuestSnapshot(number=info.number, size_bytes=info.size, saved_ms=info.saved_ms)
+            for replica in found.replicas
+            if (replica.name, followed_name(replica.channel, replica.partition))
+            == (self.ref.name, self._followed)
+            for info in replica.snapshots
+            if (info.log, info.store) == (folder.log, folder.store)
+        )
+
+    async def _note_guest(
+        self, folder: SnapshotFolder, listed: tuple[GuestSnapshot, ...] | None
+    ) -> None:
+        """Tell a log of another store whose snapshots it has [C1073]. None leaves a known list."""
+        assert self._log is not None
+        env = environment_of(self._log)
+        guest = Guest(
+            replica=self.ref.name, channel=self._followed, log=folder.log, prefix=folder.prefix,
+            snapshots=listed or (),
+        )  # fmt: skip
+        manifest = await env.catalog.read(self._log.name, log_id=self._log.log_id)
+        await note_guest(env, manifest, guest, replaces=listed is not None)
 
     async def _delete_garbage(self, sweep: FolderSweep) -> None:
         assert self._log is not None

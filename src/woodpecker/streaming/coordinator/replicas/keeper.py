@@ -84,6 +84,7 @@ class Keeper:
         self._turn, self._releasing = asyncio.Lock(), asyncio.Lock()
         self._late_ms = -math.inf  # garbage may still appear until then
         self._has_holds = False
+        self._suspects_loss = False
 
     def __str__(self) -> str:
         partition, channel = self.partitions.partition, self.partitions.channel
@@ -504,7 +505,12 @@ class Keeper:
         if record is None:
             return False
         has_expired = self.nodes.has_expired(record.saving, now_ms)
-        return has_expired or self.release_ms <= now_ms or self._with_pins(record) != record
+        return (
+            has_expired
+            or self._suspects_loss
+            or self.release_ms <= now_ms
+            or self._with_pins(record) != record
+        )
 
     async def tend(self) -> None:
         """Remove the leases that have ended, and release what is due."""
@@ -514,6 +520,9 @@ class Keeper:
                 _log.warning("%s: node %r has not finished its save", self, record.saving.node)
                 await self._end_save(record, record.saving)
             if (record := self.record) is not None:
+                if self._suspects_loss:
+                    self._suspects_loss = False
+                    record, _ = await self._survey(record, lists=True)
                 record = await self._settle_pins(record)
                 now_us = self._runtime.now_us()
                 if rules.aged(record, record.keep, now_us) != record:
@@ -522,6 +531,9 @@ class Keeper:
                         await self._change_list(record, lambda x: rules.aged(x, x.keep, now_us))
         if self.release_ms <= self._runtime.monotonic_ms():
             await self.release()
+
+    def _suspect_loss(self) -> None:
+        self._suspects_loss = True
 
     def _release_soon(self) -> None:
         self.release_ms = -math.inf
@@ -554,7 +566,9 @@ class Keeper:
     async def _release(self) -> None:
         before = self._seen
         trims = before.record is not None and before.record.keep.trims
-        seen = await releasing.release(self.log, self.partitions, self.name, trims=trims)
+        seen = await releasing.release(
+            self.log, self.partitions, self.name, trims=trims, on_loss=self._suspect_loss
+        )
         is_live = seen.record is not None and not seen.record.is_deleting
         if seen.record is not None and not is_live:
             await self.log.remove(seen)

@@ -8,7 +8,7 @@ channel's start.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt
@@ -61,9 +61,16 @@ def own_folder(record: ReplicaRecord) -> SnapshotFolder:
 
 
 async def release(
-    log: HiddenLog, partitions: FollowedPartitions, name: str, *, trims: bool
+    log: HiddenLog,
+    partitions: FollowedPartitions,
+    name: str,
+    *,
+    trims: bool,
+    on_loss: Callable[[], None],
 ) -> SeenRecord:
     """Set a replica's holds, trim, delete its garbage, and return the record that allowed that.
+
+    It calls ``on_loss`` if a snapshot that counts as intact lacks an object.
 
     Raises: Postponed, Refused, and the errors of the store.
     """
@@ -86,8 +93,8 @@ async def release(
         # The garbage goes all the same, because it may be what has filled a leader's disk.
         refusal = error
     seen = seen or await log.load(name, partitions.partition)
-    if seen.record is not None:
-        await sweep(log, seen.record, partitions.channel)
+    if seen.record is not None and not await sweep(log, seen.record, partitions.channel):
+        on_loss()
     if refusal is not None:
         raise refusal
     return seen
@@ -105,11 +112,15 @@ async def _held_positions(
     return tuple(position_of(position, at) for at, position in enumerate(saved, first_number))
 
 
-async def sweep(log: HiddenLog, record: ReplicaRecord, channel: str = "") -> None:
-    """Delete a replica's garbage in the service's store [C1113]. Raises: as ``release``."""
+async def sweep(log: HiddenLog, record: ReplicaRecord, channel: str = "") -> bool:
+    """Delete a replica's garbage in the service's store [C1113]. Raises: as ``release``.
+
+    Returns: whether the snapshots that count as intact have all their objects there.
+    """
     if record.next_number == 1:
-        return
+        return True
     heads, _ = await read_heads(log, record, rules.needed(record))
+    intact, is_whole = [heads[x.number] for x in rules.intact(record) if x.number in heads], True
     # The heads go first, so that a repair never finds one whose parts are gone.
     for folder in (own_folder(record), *(one for one in record.folders if not one.store)):
         if (allowed := rules.sweep_of(record, folder, heads)) is not None:
@@ -117,7 +128,9 @@ async def sweep(log: HiddenLog, record: ReplicaRecord, channel: str = "") -> Non
             is_used = guest.snapshots or (record.saving and record.saving.folder == folder)
             if folder.log and is_used:
                 await log.note_guest(guest)
-            doomed = garbage.garbage(allowed, await log.sizes(folder))
+            stored = await log.sizes(folder)
+            is_whole &= all(name in stored for name in copies.objects_in(folder, intact))
+            doomed = garbage.garbage(allowed, stored)
             doomed.sort(key=names.is_head, reverse=True)
             if folder.log and doomed and await log.is_held():
                 raise Postponed
@@ -125,6 +138,7 @@ async def sweep(log: HiddenLog, record: ReplicaRecord, channel: str = "") -> Non
                 raise Postponed
             if folder.log and not is_used:
                 await log.forget_guest(guest)
+    return is_whole
 
 
 async def distant_sweeps(log: HiddenLog, record: ReplicaRecord) -> list[FolderSweep]:

@@ -9,7 +9,7 @@ repair has listed the snapshots again, and has skipped every number that an obje
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from woodpecker.log.rules.channel_snapshots import covers
@@ -49,6 +49,15 @@ def in_hidden_log(head: SnapshotHead, replica_id: str) -> SnapshotHead:
         head.folder if head.folder.store else SnapshotFolder(prefix=names.own_prefix(replica_id))
     )
     return replace(head, replica_id=replica_id, folder=folder)
+
+
+def objects_in(folder: SnapshotFolder, heads: Iterable[SnapshotHead]) -> Iterator[str]:
+    """Yield the full names of the heads and parts that some snapshots have in a folder."""
+    for head in heads:
+        if not folder.log:
+            yield names.head_name(head.replica_id, head.number, head.token)
+        if head.folder == folder:
+            yield from (folder.prefix + obj.name for obj in head.objects)
 
 
 def highest_number(prefix: str, objects: Iterable[str]) -> int:
