@@ -23,9 +23,10 @@ from woodpecker.log.rules.service_logs import is_hidden
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.codec.replicas import decode_head, decode_replica
 from woodpecker.streaming.core.replicas import names
-from woodpecker.streaming.core.replicas.copies import followed_name, replica_text
+from woodpecker.streaming.core.replicas.copies import replica_text
 from woodpecker.streaming.core.replicas.records import (
     ADOPTED,
+    WHOLE,
     ReplicaRecord,
     SnapshotHead,
     SnapshotObject,
@@ -57,10 +58,8 @@ class StoredReplica:
 
 def how_to_remove(channel: str, replica: str, partition: int) -> str:
     """Return a sentence with the command that deletes all that a replica has left."""
-    return (
-        "If the replica is no longer used, run "
-        f"`woodpecker replica delete {followed_name(channel, partition)} {replica} --force`"
-    )
+    named = f"{channel} {replica}" + ("" if partition == WHOLE else f" --partition {partition}")
+    return f"If the replica is no longer used, run `woodpecker replica delete {named} --force`"
 
 
 def records_in(cursors: Iterable[StoredCursor]) -> list[ReplicaRecord]:

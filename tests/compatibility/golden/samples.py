@@ -599,6 +599,7 @@ GUEST = Guest(
     log="saved",
     prefix=f"woodpecker.replicas/{TOKEN}.7/",
     hidden_log="stream.s7",
+    is_whole=False,
     snapshots=(GuestSnapshot(number=3, size_bytes=20_000_000, saved_ms=1_790_000_000_000),),
 )
 SNAPSHOTS = (

@@ -296,7 +296,7 @@ async def _ask_leader(
         state = await cluster_state(admin)
         await both(
             check(MIRRORS, of_mirrors(admin)),
-            check(REPLICAS, find_replica_needs(admin.environment)),
+            check(REPLICAS, find_replica_needs(admin.environment, client)),
         )
 
     if addresses:

@@ -69,7 +69,11 @@ class SnapshotLog:
         if listing.kept:
             prefix = snapshots.prefix_of(owner.name)
             guest = Guest(
-                replica=owner.replica, channel=owner.channel, log=self.name, prefix=prefix
+                replica=owner.replica,
+                channel=owner.channel,
+                log=self.name,
+                prefix=prefix,
+                is_whole=owner.is_whole,
             )
             manifest = await self.env.catalog.read(self.name, log_id=self._log_id)
             await note_guest(self.env, manifest, guest)

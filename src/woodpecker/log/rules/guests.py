@@ -30,6 +30,7 @@ class Guest:
     """The data of a guest's cursor.
 
     Attributes:
+        channel: such as ``rows``, or ``rows:2`` for a replica that is not ``is_whole``.
         log: the name under which the service knows the log. No channel needs a copy with another.
         prefix: that of the guest's objects.
         hidden_log: the log that lists the snapshots, or "" if the channel is in another store.
@@ -40,6 +41,7 @@ class Guest:
     log: str
     prefix: str
     hidden_log: str = ""
+    is_whole: bool = True
     snapshots: tuple[GuestSnapshot, ...] = ()
 
     def __str__(self) -> str:
@@ -53,7 +55,10 @@ def cursor_name(prefix: str) -> str:
 
 def how_to_remove(guest: Guest) -> str:
     """Return the clause that says how to free a log of a guest."""
-    command = f"`woodpecker replica delete {guest.channel} {guest.replica}`"
+    channel, _, number = guest.channel.rpartition(":")
+    named = f"{guest.channel} {guest.replica}"
+    named = named if guest.is_whole else f"{channel} {guest.replica} --partition {number}"
+    command = f"`woodpecker replica delete {named}`"
     if guest.hidden_log:
         return f"run {command}"
     cursor = f"`woodpecker cursor delete {guest.log} {cursor_name(guest.prefix)} --force`"

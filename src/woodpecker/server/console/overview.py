@@ -84,7 +84,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         journals = await _journals(backend, store)
         backup_ms = await _backup_ms(backend, store)
         channels, of_channels = await backend.shared(
-            "channels", COUNT_MS, lambda: _channels(backend)
+            "channels", COUNT_MS, lambda: _channels(backend, store)
         )
         kinds = await backend.shared("modes", RECORDS_MS, lambda: _kinds(store, state.pchannels))
     surveyed = Survey()
@@ -190,13 +190,13 @@ def _by_mode(
     )
 
 
-async def _channels(backend: Backend) -> tuple[int, list[Need]]:
+async def _channels(backend: Backend, store: Client) -> tuple[int, list[Need]]:
     """Return the number of channels, and what their mirrors and replicas need."""
     async with backend.service() as client:
         mirrors, now_ms = Mirrors(client.environment), backend.runtime.now_us() // 1000
         topics = await mirrors.topics()
         found, of_replicas = await both(
-            mirrors_among(mirrors, topics, now_ms), find_replica_needs(client.environment)
+            mirrors_among(mirrors, topics, now_ms), find_replica_needs(client.environment, store)
         )
         return len(topics), mirror_needs(found, now_ms) + of_replicas
 

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import shlex
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.base.text import counted, first_few, one_line
 from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.log.client import Client
 from woodpecker.server.findings.attention import NOTICE, PROBLEM, span_text
 from woodpecker.server.findings.need import Need
 from woodpecker.streaming.client.environment import Environment
@@ -19,18 +22,37 @@ from woodpecker.streaming.client.replicas.descriptions import (
 from woodpecker.streaming.requests.replicas import FAILED, LOADING
 
 SHOWN = 5
+LOGS_AT_ONCE = 16
 LIST = "woodpecker replica list"
 
 
-async def find_replica_needs(env: Environment) -> list[Need]:
+async def find_replica_needs(env: Environment, store: Client | None = None) -> list[Need]:
     """Ask the coordinator for the replicas, and judge them."""
     try:
-        return replica_needs(await describe_replicas(env))
+        replicas = await describe_replicas(env)
+        return [*(await _deleted_logs(store, replicas) if store else ()), *replica_needs(replicas)]
     except InvalidRequest:
         return []  # a coordinator of 0.6.0 knows no replicas
     except WoodpeckerError as error:
         text = one_line(f"The replicas could not be checked: {error}.")
         return [Need(level=NOTICE, text=text, command=LIST)]
+
+
+async def _deleted_logs(store: Client, replicas: Sequence[ReplicaDescription]) -> list[Need]:
+    """The coordinator notices only at its daily look that a user's log was deleted by force."""
+    users = defaultdict[str, dict[str, None]](dict)
+    for replica in replicas:
+        for snapshot in replica.snapshots:
+            if snapshot.log and not (snapshot.store or snapshot.damage):
+                users[snapshot.log][replica.channel] = None
+    exist = await in_pool(store.log_exists, list(users), LOGS_AT_ONCE)
+    texts = [
+        f"Log {log} was deleted, and with it snapshots of {first_few(channels)}. Save a snapshot "
+        "from a replica that is still running, or restore the channel."
+        for (log, channels), is_there in zip(users.items(), exist, strict=True)
+        if not is_there
+    ]
+    return [Need(level=PROBLEM, text=one_line(text), command=LIST) for text in texts[:SHOWN]]
 
 
 def replica_needs(replicas: Sequence[ReplicaDescription]) -> list[Need]:

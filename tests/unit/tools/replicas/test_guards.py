@@ -6,11 +6,12 @@ import asyncio
 import json
 
 import pytest
-from tests.unit.tools.replicas.kit import BALLAST, Database, database, stopped
+from tests.unit.tools.replicas.kit import BALLAST, Database, State, database, stopped
 from typer.testing import CliRunner
 
 import woodpecker as wp
 from woodpecker.cli.main import app
+from woodpecker.server.findings.replicas import find_replica_needs
 from woodpecker.streaming import Standalone
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -97,6 +98,32 @@ async def test_the_service_notices_lost_parts_without_a_load(where, no_threads):
             assert ["is missing" in snapshot.damage for snapshot in replica.snapshots] == [True] * 2
 
 
+@on_virtual_time
+async def test_the_status_names_a_log_that_was_deleted_by_force(no_threads, caplog):
+    async with database("log") as db:
+        await db.save("abc", partition=1)
+        assert await find_replica_needs(db.native.environment, db.client) == []
+        with pytest.raises(wp.InvalidRequest, match="replica delete rows state --partition 1`"):
+            await db.client.delete_log("saved")
+        await db.client.delete_log("saved", force=True)
+        assert "the snapshots of replica 'state' of channel 'rows:1' are lost" in caplog.text
+        (need,) = await find_replica_needs(db.native.environment, db.client)
+        assert "Log saved was deleted, and with it snapshots of rows" in need.text
+
+
+@on_virtual_time
+async def test_a_running_replica_makes_up_for_a_deleted_log(no_threads):
+    async with database("log") as db:
+        await db.save("abc")
+        state = State()
+        async with await db.replica(state, save=state.save, snapshots=None) as replica:
+            await db.client.delete_log("saved", force=True)
+            await replica.snapshot()
+        assert await db.state(snapshots=None) == "abc"
+        assert await find_replica_needs(db.native.environment, db.client) == []
+        await db.site.back_up()
+
+
 @pytest.mark.integration
 def test_the_commands_describe_verify_and_protect_a_users_log(tmp_path):
     def run(*words):
@@ -121,7 +148,10 @@ def test_the_commands_describe_verify_and_protect_a_users_log(tmp_path):
     )
     for words in checks:
         assert "verified snapshot 2 of replica 'state' of channel 'rows'" in run(*words).output
-        assert [x["seq"] for x in json.loads(run("--json", *words).stdout)["snapshots"]] == [3, 2]
+        assert [x["seq"] for x in json.loads(run("-o", "json", *words).stdout)["snapshots"]] == [
+            3,
+            2,
+        ]
     assert run("log", "gc").exit_code == run("backup", str(tmp_path / "backup")).exit_code == 0
     assert "force the deletion" in run("log", "delete", "saved", "--yes").output
     for part in sorted((tmp_path / "store").rglob("woodpecker.replicas/*/*-000000")):

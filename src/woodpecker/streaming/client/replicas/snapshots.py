@@ -272,7 +272,7 @@ class Snapshots:
         env = environment_of(self._log)
         guest = Guest(
             replica=self.ref.name, channel=self._followed, log=folder.log, prefix=folder.prefix,
-            snapshots=listed or (),
+            is_whole=self.ref.is_whole, snapshots=listed or (),
         )  # fmt: skip
         manifest = await env.catalog.read(self._log.name, log_id=self._log.log_id)
         await note_guest(env, manifest, guest, replaces=listed is not None)

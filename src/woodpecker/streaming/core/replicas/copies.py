@@ -97,6 +97,7 @@ def guest_of(
     return Guest(
         replica=record.name,
         channel=followed_name(channel, record.partition),
+        is_whole=record.partition == WHOLE,
         log=folder.log,
         prefix=folder.prefix,
         hidden_log="" if folder.store else hidden_log,
