@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import AsyncExitStack
 
-import woodpecker as wp
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import Message, Subscription
 from woodpecker.streaming.client.connection.calls import ask_coordinator
@@ -57,10 +56,9 @@ class Native:
         return queue, taken
 
     async def replicas(self):
-        """Return a replica for each call. Their snapshots go to a store that is not counted."""
-        store = await self.enter(wp.connect("memory://", runtime=self.client.environment.runtime))
-        uses = {"save": lambda file: file.write(b"state"), "load": lambda _: None, "trim": True}
-        uses |= {"snapshots": await store.create_log("saved"), "keep_snapshots": 1}
+        """Return a replica for each call."""
+        uses = {"save": lambda file: file.write(b"state"), "load": lambda _: None}
+        uses |= {"trim": True, "keep_snapshots": 1}
         return await self.each(
             lambda n: self.enter(self.channel.replica(len, name=f"r{n}", **uses))
         )

@@ -18,16 +18,26 @@ STOCK, SNAPSHOTS, SHARDS = "shop.stock", "stock-snapshots", 2
 class _Rows:
     def __init__(self):
         self.rows = []
-        self.functions = {"apply": self.apply, "load": self.load, "name": "state"}
+        self.bookmark, self.loads = None, 0
+        self.functions = {"apply": self.apply, "load": self.load, "restore": self.restore}
+        self.functions["name"] = "state"
 
     def apply(self, messages):
         self.rows += [one.payload.decode() for one in messages]
+        self.bookmark = messages.bookmark
 
     def save(self, file):
         file.write(json.dumps(self.rows).encode())
 
     def load(self, file):
-        self.rows = json.load(file)
+        self.rows, self.loads = json.load(file), self.loads + 1
+
+    def checkpoint(self, path):
+        (path / "rows").write_text(json.dumps(self.rows))
+
+    def restore(self, path):
+        with (path / "rows").open() as file:
+            self.load(file)
 
 
 def _in_rounds(rows):
@@ -45,11 +55,12 @@ class Replicated(Feature):
     """Each check continues the state in a new replica, which saves it and trims all that it has.
 
     The next replica therefore needs that snapshot, also after the restart and after the restore.
+    The checks take turns to save a stream through the service, and files into a log.
     """
 
     def prepare(self, day):
         day.others[STOCK] = SHARDS
-        self._rows = []
+        self._rows, self._checks = [], 0
 
     def configure(self, day):
         with self._connect(day, day.user) as (client, store):
@@ -63,35 +74,41 @@ class Replicated(Feature):
     def check(self, day):
         with self._connect(day, day.user) as (client, store):
             channel, state = client.open_channel(STOCK), _Rows()
-            options = {"save": state.save, "keep_snapshots": 1, "trim": True}
-            snapshots = store.open_log(SNAPSHOTS)
-            with channel.replica(**state.functions, snapshots=snapshots, **options) as replica:
+            self._checks += 1
+            options = {"keep_snapshots": 1, "trim": True, "save": state.save}
+            if self._checks % 2 == 0:
+                options |= {"save": None, "checkpoint": state.checkpoint}
+                options["snapshots"] = store.open_log(SNAPSHOTS)
+            with channel.replica(**state.functions, **options) as replica:
                 self._assert_whole(state)
                 self._write(day)
                 replica.catch_up(timeout_s=TIMEOUT_S)
                 self._assert_whole(state)
                 replica.snapshot()
+                past = replica.bookmark, _in_rounds(state.rows)
             assert channel.count().messages == 0
-            with pytest.raises(wp.OutOfRange, match="snapshots="), channel.replica(state.apply):
+            with pytest.raises(wp.OutOfRange, match="load="), channel.replica(state.apply):
                 pass
         self._write(day)
-        asyncio.run(self._follow(day, day.reader or day.user))
+        asyncio.run(self._follow(day, day.reader or day.user, state, *past))
         day.shell.run("log", "verify", SNAPSHOTS)
         if day.reader:
             with self._connect(day, day.reader) as (client, _), pytest.raises(wp.InvalidRequest):
                 client.broadcast([STOCK], b"barrier of an intruder", barrier=True)
 
-    async def _follow(self, day, login):
-        """A replica that saves nothing needs only the permission to read."""
-        location, state = day.service.location, _Rows()
-        async with (
-            asyncio.timeout(TIMEOUT_S),
-            self._service(wp.streaming, day, login) as client,
-            wp.connect(location.store, metadata=location.metadata) as store,
-        ):
-            channel, snapshots = await client.open_channel(STOCK), await store.open_log(SNAPSHOTS)
-            async with channel.replica(**state.functions, snapshots=snapshots):
-                self._assert_whole(state)
+    async def _follow(self, day, login, earlier, bookmark, rounds):
+        """A replica that saves nothing needs only the permission to read, and no store."""
+        new, old, loads = _Rows(), _Rows(), earlier.loads
+        async with asyncio.timeout(TIMEOUT_S), self._service(wp.streaming, day, login) as client:
+            channel = await client.open_channel(STOCK)
+            async with (
+                channel.replica(**new.functions | {"name": "other"}, seed="state"),
+                channel.replica(**earlier.functions, resume=earlier.bookmark),
+                channel.replica(**old.functions, until=bookmark),
+            ):
+                self._assert_whole(new)
+                self._assert_whole(earlier)
+                assert (earlier.loads, _in_rounds(old.rows)) == (loads, rounds)
 
     def _assert_whole(self, state):
         assert _in_rounds(state.rows) == _in_rounds(self._rows)

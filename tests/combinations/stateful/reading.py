@@ -209,7 +209,7 @@ async def check_settings(trial, handle):
 @reader
 async def check_lags(trial, handle):
     reference = trial.reference
-    subscriptions = reference.stored_subscriptions
+    subscriptions = reference.listed_subscriptions
     found = [(one.name, one.partition, one.where.key) for one in await handle.subscriptions()]
     expected = [
         (name, partition.number, one.key)
@@ -276,7 +276,7 @@ async def check_console_figures(trial, handle):
     if any(one.lag and not one.lag.is_exact for one in quick):
         trial.coverage["a lag that the console shows as a lower bound"] += 1
         shown = (await trial.cluster.get(path, count_for_ms=10_000)).subscriptions
-    for name, subscription in reference.stored_subscriptions.items():
+    for name, subscription in reference.listed_subscriptions.items():
         if not subscription.may_be_overtaken:
             found = [
                 one.lag.messages if one.lag else one.trouble for one in shown if one.name == name

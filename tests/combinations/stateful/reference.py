@@ -134,6 +134,7 @@ class Subscription:
     """A subscription, a queue, or a running ``consume``, which does not delay retention."""
 
     is_queue: bool = False
+    is_replica: bool = False  # its hold, which is not listed
     is_stored: bool = True
     is_ordered_by_key: bool = False
     key: bytes | None = None
@@ -190,14 +191,14 @@ class Channel:
     Attributes:
         number: tells it from other channels of its name.
         table_commits: the commits of Iceberg sinks whose positions belong to its history.
-        snapshot_rows: what the newest snapshot of its replicas has, by the channel's vcid.
+        snapshot_rows: what the newest snapshot of its replicas has.
     """
 
     _numbers = itertools.count()
 
     def __init__(self, partitions, policy):
         self.number = next(self._numbers)
-        self.table_commits, self.snapshot_rows = set(), {}
+        self.table_commits, self.snapshot_rows = set(), set()
         self.policy = policy
         self.partitions = []
         self.subscriptions = {}
@@ -221,15 +222,17 @@ class Channel:
         return {name: one for name, one in sorted(self.subscriptions.items()) if one.is_stored}
 
     @property
+    def listed_subscriptions(self):
+        return {name: one for name, one in self.stored_subscriptions.items() if not one.is_replica}
+
+    @property
     def has_open_transaction(self):
         return any(one.stable_end < one.end for one in self.partitions)
 
-    def may_be_beyond_snapshot(self, vcid):
+    def may_be_beyond_snapshot(self):
         """Return whether messages may be gone that the newest snapshot of its replicas lacks."""
-        # A channel that was brought back alone has another vcid, and has left its snapshots behind.
-        rows = self.snapshot_rows.get(vcid, ())
         for partition in self.partitions:
-            lacking = [one for one in partition.entries if one.row not in rows]
+            lacking = [one for one in partition.entries if one.row not in self.snapshot_rows]
             if any(one.may_be_compacted and one.value is None for one in lacking):
                 return True
             if partition.start and partition.entries[partition.start - 1] in lacking:

@@ -10,11 +10,11 @@ from tests.combinations.stateful.consumers import PATIENCE_S
 from tests.combinations.stateful.reference import COMMITTED, Row, Subscription, require
 from tests.combinations.stateful.sending import Broadcast
 from tests.combinations.stateful.step import Step, one_of
-from tests.combinations.stateful.trial import SNAPSHOTS
+from tests.combinations.stateful.trial import REPLICA
 
 import woodpecker as wp
 
-RUNNING = "replica"
+RUNNING, SNAPSHOTS = "replica", "snapshots"
 
 
 class State:
@@ -22,6 +22,7 @@ class State:
 
     def __init__(self, trial):
         self.applied, self.was_loaded = [], False
+        self.bookmark = self.vcid = None
         self._trial, self._reference = trial, trial.reference
 
     def apply(self, messages):
@@ -29,16 +30,27 @@ class State:
             is_barrier = bool(one.broadcast and one.broadcast.is_barrier)
             require(len(messages) == 1 or not is_barrier, "a barrier is not alone", messages)
             self.applied.append((Row.of(one), is_barrier))
+        self.bookmark = messages.bookmark
 
     def save(self, file):
         pickle.dump(self.applied, file)
 
     def load(self, file):
-        self.applied, self.was_loaded = pickle.load(file), True
+        self.applied, self.was_loaded, self.bookmark = pickle.load(file), True, None
+
+    def checkpoint(self, path):
+        (path / "rows").write_bytes(pickle.dumps(self.applied))
+
+    def restore(self, path):
+        with (path / "rows").open("rb") as file:
+            self.load(file)
 
     def _committed(self):
         partitions = self._reference.partitions
         return [one for part in partitions for one in part.entries if one.state == COMMITTED]
+
+    def entries_of(self, rows):
+        return [one for one in self._committed() if one.row in rows]
 
     def check(self):
         """Check what it has, and return those entries. A barrier stands for all its copies."""
@@ -69,29 +81,51 @@ class State:
         return found
 
 
+def _opening(state, handle, **options):
+    functions = {"load": state.load, "restore": state.restore}
+    return handle.replica(state.apply, name=REPLICA, **functions, **options)
+
+
 async def _open(trial, stack, state, handle, **options):
     """Return a replica that has caught up, or None if it has a reason to refuse."""
-    reference = trial.reference
-    store = await stack.enter_async_context(trial.cluster.store())
-    log = await store.create_log(SNAPSHOTS, exist_ok=True)
-    options |= {"load": state.load, "snapshots": log, "name": f"state-{reference.number}"}
     try:
-        return await stack.enter_async_context(handle.replica(state.apply, **options))
+        return await stack.enter_async_context(_opening(state, handle, **options))
     except wp.OutOfRange as error:
         await trial.observe()
-        may_refuse = reference.may_be_beyond_snapshot(handle.vcid)
+        may_refuse = trial.reference.may_be_beyond_snapshot()
         require(may_refuse, "a replica that missed nothing is refused", error)
         trial.coverage["replicas out of range"] += 1
         return None
 
 
+async def _resume(trial, stack, state, handle, **options):
+    """Continue the last saver's state, or empty it again if the replica refuses that."""
+    if (last := trial.last_state) is None or last.bookmark is None:
+        return None
+    state.applied, state.bookmark = [*last.applied], last.bookmark
+    try:
+        opening = _opening(state, handle, resume=last.bookmark, **options)
+        replica = await stack.enter_async_context(opening)
+    except (wp.OutOfRange, wp.InvalidRequest) as error:
+        is_foreign = isinstance(error, wp.InvalidRequest)
+        require(not is_foreign or last.vcid != handle.vcid, "a bookmark is refused", error)
+        require(state.applied == last.applied, "a refused state was changed", state.applied)
+        state.applied, state.bookmark = [], None
+        return None
+    trial.coverage["resumed replicas"] += not state.was_loaded
+    return replica
+
+
 class Replicate(Step):
-    """A new replica starts from the newest snapshot, saves its state, and may trim."""
+    """A replica starts from the newest snapshot or the last state, saves, and may trim."""
 
     weight = 0
 
     trim: bool = one_of(False, True)
     old_handle: bool = one_of(False, True)
+    resumes: bool = one_of(False, True)
+    in_files: bool = one_of(False, False, True)
+    in_log: bool = one_of(False, False, True)
 
     async def run(self, trial):
         reference, state = trial.reference, State(trial)
@@ -102,21 +136,48 @@ class Replicate(Step):
         trim &= not reference.is_mirrored
         await trial.observe()
         async with AsyncExitStack() as stack:
-            options = {"save": state.save, "keep_snapshots": 1, "trim": trim}
-            if (replica := await _open(trial, stack, state, handle, **options)) is None:
+            options = {"checkpoint": state.checkpoint} if self.in_files else {"save": state.save}
+            options |= {"keep_snapshots": 1, "trim": trim}
+            if self.in_log:
+                store = await stack.enter_async_context(trial.cluster.store())
+                options["snapshots"] = await store.create_log(SNAPSHOTS, exist_ok=True)
+            replica = self.resumes and await _resume(trial, stack, state, handle, **options)
+            if not (replica := replica or await _open(trial, stack, state, handle, **options)):
                 return
             found = state.check_whole()
             await replica.snapshot()
         trial.mark_removable()
         trial.coverage["replicas from a snapshot"] += state.was_loaded
-        reference.snapshot_rows = {handle.vcid: {one.row for one in found}}
+        trial.last_state, state.vcid = state, handle.vcid
+        reference.snapshot_rows = {one.row for one in found}
         passed = {one for part in reference.partitions for one in part.entries}
-        name = f"replica.state-{reference.number}@{SNAPSHOTS}"
         acked = {one for one in passed if one.state == COMMITTED}
-        reference.subscriptions[name] = Subscription(acked=acked)
+        reference.subscriptions[REPLICA] = Subscription(acked=acked, is_replica=True)
         if trim:
             expect_trim(trial, {one.number: one.end for one in reference.partitions}, hold=True)
         await trial.observe()
+
+
+class LookBack(Step):
+    """A replica that ends at the last saver's bookmark has nothing that this one lacked."""
+
+    weight = 0
+
+    async def run(self, trial):
+        last, state, handle = trial.last_state, State(trial), await trial.handle()
+        if last is None or last.bookmark is None or last.vcid != handle.vcid:
+            return
+        # Its history may have been trimmed, compacted or cut off.
+        with suppress(wp.OutOfRange):
+            async with _opening(state, handle, until=last.bookmark):
+                state.check()
+            later = [one for one in state.applied if one not in last.applied]
+            require(not later, "a replica has passed its end", later)
+            trial.mark_removable()
+            lacking = {row for row, _ in last.applied} - {row for row, _ in state.applied}
+            missed = [one for one in state.entries_of(lacking) if not one.may_be_compacted]
+            require(not missed, "a replica stops before its end", missed)
+            trial.coverage["replicas of the past"] += 1
 
 
 class RunningReplica:
@@ -169,7 +230,7 @@ class StopReplicating(Step):
 def with_replicas(kinds, rng):
     """Return the kinds of steps with replicas among them. The first one finds the channel whole."""
     found = list(kinds)
-    added = Replicate, KeepReplicating, Broadcast, Restore
-    for kind in rng.choices(added, (10, 3, 5, 1), k=rng.choice((4, 8, 14))):
+    added = Replicate, KeepReplicating, Broadcast, Restore, LookBack
+    for kind in rng.choices(added, (10, 3, 5, 1, 4), k=rng.choice((4, 8, 14))):
         found.insert(rng.randrange(1, len(found) + 1), kind)
     return [*found[:1], Replicate, *found[1:], StopReplicating, Replicate]

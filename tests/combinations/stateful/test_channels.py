@@ -171,7 +171,7 @@ def test_a_sink_stops_only_at_a_gap(steps, gaps):
         ("Send(); TrimAll(); Send(); Restore()", 1),
         ("AddPartition(); Send(partition=-1); Broadcast(); Broadcast(); Split(); Restart()", 0),
         ("BackUp(); Send(); Replicate(trim=True); Restore(); Send(count=6)", 0),
-        ("BackUp(); Send(); Replicate(trim=True); BringBack(); Send(count=6)", 1),
+        ("BackUp(); Send(); Replicate(trim=True); BringBack(); Send(count=6)", 0),
         ("SetAge(seconds=20); Send(); Wait(seconds=30); Replicate(); Wait(seconds=30)", 0),
         (
             (
@@ -192,6 +192,17 @@ def test_a_replica_stops_only_at_a_gap(steps, gaps):
     assert coverage["replicas out of range"] == gaps
     assert coverage["barriers in replicas"]
     assert gaps or coverage["replicas from a snapshot"]
+
+
+def test_a_state_in_files_is_resumed_and_rebuilt_through_a_growth_and_a_split():
+    coverage = Counter()
+    steps = (
+        "Setup(members=2, partitions=2); Send(); Replicate(in_files=True, in_log=True); "
+        "AddPartition(); Broadcast(); Send(partition=-1); Split(); Replicate(resumes=True); "
+        "Send(); Replicate(resumes=True, in_files=True); Send(); LookBack(); Restore(); Replicate()"
+    )
+    assert run(parse(steps), coverage) is None
+    assert (coverage["resumed replicas"], coverage["replicas of the past"]) == (2, 1)
 
 
 @pytest.mark.deep

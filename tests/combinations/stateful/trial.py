@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import re
 import shutil
 from contextlib import suppress
 
@@ -24,7 +23,7 @@ import woodpecker as wp
 from woodpecker.testing.virtual import START_US
 
 NAME, NEIGHBOUR = "orders", "neighbour"
-SNAPSHOTS = "snapshots"  # the plain log of the replicas
+REPLICA = "state"
 FILLER = "filler-"  # begins the names of empty channels in the logs of the first one
 COMPACTION = wp.streaming.Compaction(max_lag_ms=2_000, delete_retention_ms=15_000)
 
@@ -194,15 +193,14 @@ class Trial:
         try:
             await self.cluster.back_up(directory, slow_ms)
         except wp.Corrupt as error:
-            if not (cursors := re.findall(rf"cursor delete {SNAPSHOTS} (\S+)", str(error))):
+            if "replica delete" not in str(error):
                 raise
             await self.observe()
-            may_be_lost = self.reference.may_be_beyond_snapshot(self.old_handle.vcid)
+            may_be_lost = self.reference.may_be_beyond_snapshot()
             require(may_be_lost, "a backup gives up a replica that missed nothing", error)
-            async with self.cluster.store() as store:
-                found = await (await store.open_log(SNAPSHOTS)).cursors()
-                await next(one for one in found if one.name == cursors[0]).delete()
-            self.reference.snapshot_rows = {}
+            await (await self.handle()).delete_replica(REPLICA, force=True)
+            self.reference.snapshot_rows = set()
+            self.reference.subscriptions.pop(REPLICA)
             self.coverage["replicas retired"] += 1
             shutil.rmtree(directory)
             await self.cluster.back_up(directory, slow_ms)

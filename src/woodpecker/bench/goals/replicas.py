@@ -10,7 +10,6 @@ from concurrent.futures import ProcessPoolExecutor
 from time import perf_counter
 from typing import IO
 
-from woodpecker.app import client as stores
 from woodpecker.app.streaming import connect
 from woodpecker.base.host.machine import peak_rss_mb, rss_mb
 from woodpecker.bench import pairs
@@ -83,11 +82,11 @@ async def _in_new_process(server: DistantServer, saved_mb: int) -> tuple[float, 
     """Only a process that has never had the state shows what loading it takes."""
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), end_with_parent) as pool:
         return await asyncio.get_running_loop().run_in_executor(
-            pool, _run_replica, server.address, server.bucket.url, saved_mb
+            pool, _run_replica, server.address, saved_mb
         )
 
 
-def _run_replica(address: str, url: str, saved_mb: int) -> tuple[float, float, int]:
+def _run_replica(address: str, saved_mb: int) -> tuple[float, float, int]:
     """Start a replica, and save a state if it is given a size.
 
     Return the seconds of its start, its peak memory beyond the state, and the state's megabytes.
@@ -98,16 +97,15 @@ def _run_replica(address: str, url: str, saved_mb: int) -> tuple[float, float, i
         state[:] = iter(lambda: file.read(MB), b"")
 
     async def run() -> tuple[float, float, int]:
-        async with stores.connect(url) as store, connect(address) as client:
+        async with connect(address) as client:
             channel = await client.open_channel("large")
-            saved = await store.create_log("large-state", exist_ok=True)
             before_mb, began = rss_mb(), perf_counter()
             async with channel.replica(
                 lambda _: None,
                 name="state",
                 save=lambda file: file.writelines(state),
                 load=load,
-                snapshots=saved,
+                load_in_thread=True,
             ) as replica:
                 seconds, beyond_mb = perf_counter() - began, peak_rss_mb() - before_mb - len(state)
                 if saved_mb:
