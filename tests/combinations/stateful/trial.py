@@ -90,6 +90,7 @@ class Trial:
         self.reference = self.old_handle = self.producer = self.transaction = self.backup = None
         self.table = None
         self.running, self.bookmarks, self.moments = {}, {}, []
+        self.last_state = None  # of a replica that has saved
         self.was_interrupted, self.commits_due_s = False, 0.0
         self._numbers = itertools.count()
 

@@ -21,7 +21,7 @@ from tests.unit.tools.backup.kit import Address
 import woodpecker as wp
 from woodpecker.streaming.client.read.consumer import Consumer
 from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader
-from woodpecker.streaming.client.replicas.progress import Progress
+from woodpecker.streaming.client.replicas.progress import ReplicaProgress
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP
 from woodpecker.testing.virtual import on_virtual_time
@@ -32,8 +32,10 @@ pytestmark = pytest.mark.usefixtures("no_threads")
 @pytest.fixture
 def questions(monkeypatch):
     """The partitions whose leaders are asked about a position from now on."""
-    found, ask = [], Progress.verdict
-    monkeypatch.setattr(Progress, "verdict", lambda *given: found.append(given[1]) or ask(*given))
+    found, ask = [], ReplicaProgress.verdict
+    monkeypatch.setattr(
+        ReplicaProgress, "verdict", lambda *given: found.append(given[1]) or ask(*given)
+    )
     return found
 
 

@@ -47,7 +47,7 @@ def needless_tombstones(place: SnapshotPosition, point: ReadPoint) -> tuple[int,
     return max((end.seq, end.index) for end in ends)
 
 
-class Progress:
+class ReplicaProgress:
     """The place of one replica's state. Partitions go by their index in the handle.
 
     Attributes:

@@ -24,7 +24,7 @@ from woodpecker.streaming.client.read.catching_up import may_be_cut_off
 from woodpecker.streaming.client.replicas.message_list import MessageList, describe_list
 from woodpecker.streaming.client.replicas.options import ReplicaOptions
 from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader
-from woodpecker.streaming.client.replicas.progress import Places, Progress
+from woodpecker.streaming.client.replicas.progress import Places, ReplicaProgress
 from woodpecker.streaming.client.replicas.reports import Reporter, node_name
 from woodpecker.streaming.client.replicas.saving import Saver
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
@@ -78,7 +78,7 @@ class ChannelReplica(BaseReplica):
         self._lanes = lanes
         self._layout = layout
         self._options = options
-        self._progress = progress = Progress(env, lanes, layout)
+        self._progress = progress = ReplicaProgress(env, lanes, layout)
         what = f"replica {self._name!r} of {self._subject}"
         self._snapshots = snapshots = Snapshots(env, layout, self._name, options, what)
         self._parts = parts = _Parts(self)

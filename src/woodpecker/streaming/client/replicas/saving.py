@@ -12,7 +12,7 @@ from woodpecker.errors import Conflict, Unavailable
 from woodpecker.log.replicas.transfer import Draft
 from woodpecker.log.rules.channel_snapshots import covers
 from woodpecker.streaming.client.replicas.options import ReplicaOptions
-from woodpecker.streaming.client.replicas.progress import Places, Progress
+from woodpecker.streaming.client.replicas.progress import Places, ReplicaProgress
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.streaming.core.replicas.records import SnapshotHead
 from woodpecker.streaming.requests.replicas import BUSY, GRANTED, LEASE_MS, LISTED, SaveBegun
@@ -102,7 +102,7 @@ class Saver:
     def __init__(
         self,
         runtime: Runtime,
-        progress: Progress,
+        progress: ReplicaProgress,
         snapshots: Snapshots,
         options: ReplicaOptions,
         form: Literal["stream", "files"],

@@ -22,7 +22,7 @@ from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.client.connection.failures import ForeignPosition, without_advice
 from woodpecker.streaming.client.replicas.options import ReplicaOptions, parse_resume, parse_until
 from woodpecker.streaming.client.replicas.ordered_reader import NOWHERE
-from woodpecker.streaming.client.replicas.progress import Places, Progress, place_of
+from woodpecker.streaming.client.replicas.progress import Places, ReplicaProgress, place_of
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.streaming.core.bookmarks import Bookmark
 from woodpecker.streaming.core.read.replica_order import End
@@ -65,7 +65,7 @@ class Starter:
     def __init__(
         self,
         runtime: Runtime,
-        progress: Progress,
+        progress: ReplicaProgress,
         snapshots: Snapshots,
         options: ReplicaOptions,
         functions: StateFunctions,
