@@ -30,7 +30,7 @@ class Rows:
 
     def _open(self) -> None:
         options = Options(raw_mode=True)
-        options.create_missing_column_families(True)
+        options.create_missing_column_families(create_missing_cfs=True)
         # Among the rows, the bookmark would make RocksDB rewrite old files, and snapshots large.
         self.db = Rdict(str(self.path), options, {"progress": options})
 

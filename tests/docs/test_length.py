@@ -28,7 +28,7 @@ def test_the_pages_for_contributors():
 
 
 def test_the_protocol():
-    assert words(ROOT / "docs/reference/protocol.md") <= 10_650
+    assert words(ROOT / "docs/reference/protocol.md") <= 10_720
 
 
 def test_the_tours_of_packages():

@@ -15,7 +15,7 @@ from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown
 from woodpecker.log.replicas.replica_base import StateFunctions
 from woodpecker.streaming.client.layout import origin_of
 from woodpecker.streaming.client.messages import Item, Message, Payload, as_bytes, as_items
-from woodpecker.streaming.client.replicas.progress import Progress
+from woodpecker.streaming.client.replicas.progress import ReplicaProgress
 from woodpecker.streaming.client.write.conditions import Reads
 from woodpecker.streaming.client.write.partitioned import PartitionedProducer
 from woodpecker.streaming.client.write.producer import Producer
@@ -40,7 +40,7 @@ class State(NamedTuple):
     """
 
     functions: StateFunctions
-    progress: Progress
+    progress: ReplicaProgress
     at_rest: Callable[[], AbstractAsyncContextManager[None]]
     wait_for: Callable[[Position], Awaitable[None]]
     catch_up: Callable[[], Awaitable[None]]
