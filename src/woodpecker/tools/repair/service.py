@@ -25,8 +25,9 @@ from woodpecker.streaming.coordinator.channels import VCID_BLOCK
 from woodpecker.streaming.core.backup.adoption import RestoredLog, Stage
 from woodpecker.streaming.core.backup.history import term_after_restore
 from woodpecker.streaming.core.backup.notes import keeping_age, with_ids
-from woodpecker.streaming.core.backup.repairing import recovered_counters
+from woodpecker.streaming.core.backup.repairing import finished_since, recovered_counters
 from woodpecker.streaming.core.backup.stamps import stamps_in
+from woodpecker.streaming.core.channels.broadcasts import without_missing
 from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.channels.protection import with_protection
 from woodpecker.streaming.core.channels.recovering import UNKNOWN_SOURCE
@@ -154,6 +155,7 @@ async def repair_service(
     records = StreamRecords(env.catalog.store, env.runtime)
     term = await _fence(env, records, survey)
     await _store_logs(env, records, survey, term)
+    await _finish_broadcasts(records, survey)
     protected = await notes_of(env).protected()
     # The new term alone exceeds every leader epoch. A later repair finds it in the logs, but could
     # not know what a lost record has added to it.
@@ -247,6 +249,15 @@ async def _fence(env: Environment, records: StreamRecords, survey: Survey) -> in
 
     await records.change(codec.COUNTERS, skipped)
     return term
+
+
+async def _finish_broadcasts(records: StreamRecords, survey: Survey) -> None:
+    """The logs would refuse these for ever, and all later barriers would wait for them [C25]."""
+    why = "it has finished, but its position was lost with the metadata"
+    counters = (await records.load(codec.COUNTERS)).record or Counters()
+    for key in map(codec.broadcast, finished_since(counters, survey.logs)):
+        if (record := (await records.load(key)).record) is not None:
+            await _put(records, key, without_missing(record, why))
 
 
 async def _store_logs(env: Environment, records: StreamRecords, survey: Survey, term: int) -> None:

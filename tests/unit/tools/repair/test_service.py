@@ -2,8 +2,10 @@
 
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
+from tests.unit.streaming.replicas.test_applying import parked, resume
 from tests.unit.tools.backup.kit import Address, read, send
 from tests.unit.tools.backup.test_parts import bring_back, serving
 from tests.unit.tools.repair.kit import Store, a_store
@@ -345,3 +347,24 @@ async def test_a_repair_without_a_copy_says_that_broadcasts_and_settings_are_los
             messages = (await native.open_channel("t")).consume("earliest", end="tail")
             # Readers can recognize the repeat.
             assert [message.broadcast.key async for message in messages] == ["k", "k"]
+
+
+@on_virtual_time
+async def test_a_barrier_that_old_metadata_takes_for_unfinished_holds_no_later_one_back():
+    async with a_store() as plain:
+        store = Service(plain.client)
+        async with store.running() as native:
+            rows = await native.create_channel("rows", partitions=2)
+            async with parked(db := SimpleNamespace(client=native, rows=rows), 1):
+                old = await store.snapshot()
+            await resume(db)
+            for payload in (b"Y", b"Z"):
+                await native.broadcast(["rows"], payload, barrier=True)
+        await store.put_back(old)
+        await store.repair()
+        async with store.running() as native:
+            await native.broadcast(["rows"], b"new", barrier=True)
+            await native.broadcast(["rows"], b"X", key="schema", barrier=True)
+            rows, seen = await native.open_channel("rows"), []
+            async with rows.replica(seen.extend):
+                assert [message.payload for message in seen] == [b"X", b"Y", b"Z", b"new"]

@@ -41,6 +41,7 @@ class LogSummary:
     partitions: tuple[Found, ...]
     homed: frozenset[str]
     next_broadcast: int
+    broadcast_floor: int = 0
 
 
 def summary_of(pchannel: str, fold: Fold, origin: Split | None, *, is_used: bool) -> LogSummary:
@@ -57,6 +58,7 @@ def summary_of(pchannel: str, fold: Fold, origin: Split | None, *, is_used: bool
         partitions=tuple(found_in(pchannel, fold)),
         homed=frozenset((*fold.groups, *fold.share_groups, *fold.transactional_ids)),
         next_broadcast=max(broadcasts),
+        broadcast_floor=fold.broadcasts.broadcast_floor,
     )
 
 
@@ -126,6 +128,12 @@ def recovered_counters(counters: Counters, logs: Mapping[str, LogSummary]) -> Co
         next_vcid=max([counters.next_vcid, *vcids]),
         next_broadcast=max([counters.next_broadcast, *broadcasts]),
     )
+
+
+def finished_since(counters: Counters, logs: Mapping[str, LogSummary]) -> list[int]:
+    """Return the broadcasts that the counters list as unfinished, but a log knows to be finished."""
+    floor = max((log.broadcast_floor for log in logs.values()), default=0)
+    return [number for number in counters.unfinished if number < floor]
 
 
 def _homes(logs: Mapping[str, LogSummary], counts: range) -> int:

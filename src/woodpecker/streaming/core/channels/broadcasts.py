@@ -289,6 +289,10 @@ def resumed(before: BroadcastRecord, *, skip: bool) -> BroadcastRecord:
         return before
     if not skip:
         return replace(before, state=BroadcastState.PENDING, reason="")
-    why = f"skipped by a person: {before.reason}"
+    return without_missing(before, f"skipped by a person: {before.reason}")
+
+
+def without_missing(before: BroadcastRecord, why: str) -> BroadcastRecord:
+    """Return the record as DONE, with a reason instead of a position where it has no result."""
     skipped = [BroadcastResult(channel=name, skipped=why) for name, _ in missing(before)]
     return settled(before, skipped, {})
