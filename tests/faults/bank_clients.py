@@ -1,17 +1,20 @@
 """The processes of a bank that keeps its accounts in a channel: its writers, and each replica.
 
-Run as ``bank_clients ROLE HISTORY STORE MUTANT ADDRESS...``. SIGUSR1 ends the writers.
+Run as ``bank_clients ROLE HISTORY MUTANT ADDRESS...``. SIGUSR1 ends the writers. The other roles
+are nodes of the replicas "memory" and "files", which have no access to the store.
 
 A transfer has two legs, a debit and a credit. Each *lane* of the writers makes one transfer after
 the other and numbers their legs, so a replica can tell a lost, repeated or reordered leg. A lane
 changes its shard only where a replica promises to keep the order: at a barrier, or to a partition
-that has just been added. The history has these rows:
+that has just been added. It also keeps replacing and deleting a *card* in its shard, which gives
+compaction something to remove. The history has these rows:
 
     acknowledged LANE LEGS POSITION AT  partitions COUNT
     backup                              restore
     progress CLIENT BEGAN               count WHAT
     broken RULE TEXT                    final ROLE STATE
-    writers ended
+    writers ended                       repair
+    trap ROLE PHASE                     trapped ROLE PHASE
 """
 
 from __future__ import annotations
@@ -19,23 +22,31 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import os
 import random
+import shutil
 import signal
+import sqlite3
 import sys
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 
 from tests.kit.rig.client import is_doomed, new_name
 from tests.kit.rig.history import History
 from tests.kit.rig.plan import PATIENCE_S
 
 import woodpecker as wp
+from woodpecker.streaming.client.replicas.member_place import MemberPlace
 
-CHANNEL, SNAPSHOTS, WRITERS = "transfers", "balances", "writers"
+CHANNEL, WRITERS, MEMORY, FILES = "transfers", "writers", "memory", "files"
+SAVING, UPLOADING, LOADING = "saving", "uploading", "loading"
+BALLAST_BYTES = 400 << 10  # a smaller state would fit into its head, and need no objects
+CARD = b"card "
 ACCOUNTS, OPENING_BALANCE, LANES = 48, 1_000, 4
-SNAPSHOT_EVERY, MAX_AGE_S, NEWEST = 40, 0.5, 200
+SNAPSHOT_EVERY, MAX_AGE_S, NEWEST = 80, 0.5, 200
 PACE_S, GLANCE_S = 0.1, 0.02
 READS = ("catch_up", "max_age", "wait_for")
+_BALLAST = random.Random(0).randbytes(BALLAST_BYTES)
 MUTANTS = ("apply_across_awaits", "plain_broadcasts", "no_waiting")
 
 
@@ -57,13 +68,23 @@ class Lane:
             began_s = time.monotonic()
             for way in random.sample(ways, len(ways)):
                 if (shards := self._history.highest("partitions")) > self._shards:
-                    self._shard, self._shards = self._shard + self._shards, shards
+                    await self._move_to_added(shards)
                 position = await way()
                 self._legs += 2
                 row = self._name, self._legs, position.to_string(), time.monotonic()
                 self._history.note("acknowledged", *row)
                 await asyncio.sleep(random.uniform(0, 2 * PACE_S))
             self._history.note("progress", f"lane {number}", began_s)
+
+    async def _move_to_added(self, shards):
+        """Only equal keys keep their order from one partition to another."""
+        key = f"{self._name} moves to {shards}"
+        await (await self._producer()).send(_encoded([]), key=key)
+        self._shard, self._shards = self._shard + self._shards, shards
+        await (await self._producer()).send(_encoded([]), key=key)
+
+    def _card(self):
+        return CARD + f"{self._name} {self._shard}".encode()
 
     def _transfer(self, to_shard):
         amount = random.randint(1, 100)
@@ -90,10 +111,11 @@ class Lane:
             debit, credit = self._transfer(self._shard)
             try:
                 async with producer.transaction() as transaction:
-                    await transaction.send(_encoded([debit]))
+                    await transaction.send(_message(debit))
+                    await transaction.send(b"%d" % self._legs, key=self._card())
                     if is_doomed(next(self._transactions)):
                         raise _OnPurpose
-                    await transaction.send(_encoded([credit]))
+                    await transaction.send(_message(credit))
             except (_OnPurpose, wp.Aborted):
                 self._history.note("count", "transactions aborted")
             else:
@@ -101,8 +123,9 @@ class Lane:
                 return transaction.position
 
     async def _in_a_batch(self):
-        legs = self._transfer(self._shard)
-        _, last = await (await self._producer()).send_many([_encoded([one]) for one in legs])
+        producer = await self._producer()
+        await producer.delete(self._card())
+        _, last = await producer.send_many([*map(_message, self._transfer(self._shard))])
         return last
 
     async def _by_barrier(self):
@@ -120,6 +143,11 @@ class Lane:
 
 def _encoded(legs):
     return json.dumps(legs).encode()
+
+
+def _message(leg):
+    """Its key is unique, so that compaction keeps it."""
+    return wp.Message(_encoded([leg]), key=f"{leg[0]} {leg[1]}")
 
 
 async def write(client, history, mutant):
@@ -149,11 +177,11 @@ class Promised:
 
 
 class Books:
-    """The state of one replica, and the queries that check it."""
+    """The state of one node in memory, and the queries that check it."""
 
     def __init__(self, role, history, mutant):
         self._role, self._history, self._mutant = role, history, mutant
-        self._balances, self._legs = [OPENING_BALANCE] * ACCOUNTS, {}
+        self._balances, self._legs, self._cards = [OPENING_BALANCE] * ACCOUNTS, {}, {}
         self._broken, self._promised = set(), Promised(history)
 
     def _check(self, is_so, rule, text):
@@ -166,6 +194,11 @@ class Books:
         self._check(not lacking, "sum", f"the sum is off by {lacking} {when}")
 
     def _book(self, message):
+        if (message.key or b"").startswith(CARD):
+            self._cards[message.key.decode()] = int(message.payload or 0)
+            if message.is_tombstone:
+                del self._cards[message.key.decode()]
+            return
         is_barrier = message.broadcast and message.broadcast.is_barrier
         for lane, number, shard, account, amount in json.loads(bytes(message.payload)):
             if is_barrier or shard == message.partition:
@@ -186,22 +219,49 @@ class Books:
             self._book(message)
             await asyncio.sleep(GLANCE_S)
 
+    @property
+    def _state(self):
+        return [self._balances, self._legs, self._cards]
+
+    def _take(self, encoded, where):
+        self._balances, self._legs, self._cards = json.loads(encoded)
+        self._check_sum(where)
+
+    def options(self):
+        apply = self.apply_across_awaits if self._mutant == "apply_across_awaits" else self.apply
+        return {"apply": apply, "name": MEMORY, "save": self.save, "load": self.load}
+
     def save(self, file):
-        file.write(_encoded([self._balances, self._legs]))
+        file.write(_encoded(self._state) + b"\n")
+        self.stop_if_trapped(SAVING)
+        file.write(random.randbytes(BALLAST_BYTES))
         self._history.note("count", "snapshots saved")
 
     def load(self, file):
-        self._balances, self._legs = json.load(file)
-        self._history.note("count", "snapshots loaded")
-        self._check_sum("in a snapshot")
+        self._take(file.readline(), "in a snapshot")
+        self.stop_if_trapped(LOADING)
+        self._check(len(file.read()) == BALLAST_BYTES, "snapshots", "its ballast is incomplete")
+        self._history.note("count", "snapshots loaded into memory")
+
+    def stop_if_trapped(self, phase):
+        """Freeze here if the scenario wants to kill this node in this phase."""
+        history, trap = self._history, (self._role, phase)
+        if len(history.rows("trap", *trap)) > len(history.rows("trapped", *trap)):
+            history.note("trapped", *trap)
+            os.kill(os.getpid(), signal.SIGSTOP)
 
     async def glance(self, replica):
         """Query without waiting for anything."""
-        restores = len(self._history.rows("restore"))
+
+        def setbacks():
+            return len(self._history.rows("restore") + self._history.rows("repair"))
+
+        before = setbacks()
         while True:
             self._check_sum("in a query")
+            # Both take away the lease of a save that is under way.
             if error := replica.snapshot_error:
-                self._check(len(self._history.rows("restore")) > restores, "snapshots", repr(error))
+                self._check(setbacks() > before, "snapshots", repr(error))
             await asyncio.sleep(GLANCE_S)
 
     async def read(self, replica, how):
@@ -244,22 +304,83 @@ class Books:
             await asyncio.sleep(PACE_S)
         await replica.catch_up()
         self._check_read("the last catch_up", self._promised.now())
-        self._history.note("final", self._role, [self._balances, self._legs])
+        self._history.note("final", self._role, self._state)
 
 
-async def follow(client, role, history, url, mutant):
-    books, channel = Books(role, history, mutant), await client.open_channel(CHANNEL)
+class BooksInFiles(Books):
+    """Commits each list to SQLite with its bookmark. A file that never changes lies beside that."""
+
+    def __init__(self, role, history, mutant):
+        super().__init__(role, history, mutant)
+        self._home = history.path.with_name(role) / "state"
+        self._database, self._ballast = self._home / "books.sqlite", self._home / "ballast"
+        self._bookmark = None
+        self._home.mkdir(parents=True, exist_ok=True)
+        if self._database.exists():
+            self._read("in the files")
+
+    def _connect(self):
+        database = sqlite3.connect(self._database)
+        database.execute("pragma synchronous = off")  # only the process is killed
+        database.execute("create table if not exists books (id primary key, state, bookmark)")
+        return closing(database)
+
+    def _read(self, where):
+        with self._connect() as database:
+            for state, self._bookmark in database.execute("select state, bookmark from books"):
+                self._take(state, where)
+
+    def options(self):
+        uses = {"checkpoint": self.checkpoint, "restore": self.restore, "resume": self._bookmark}
+        return {"apply": self.apply, "name": FILES, "folder": self._home / "snapshots", **uses}
+
+    def apply(self, messages):
+        if self._bookmark is not None:
+            self._history.note("count", "nodes resumed from their files")
+            self._bookmark = None
+        super().apply(messages)
+        with self._connect() as database, database:
+            row = _encoded(self._state), messages.bookmark
+            database.execute("replace into books values (0, ?, ?)", row)
+
+    def checkpoint(self, path):
+        if not self._ballast.exists():
+            (new := self._home / "new").write_bytes(_BALLAST)
+            new.replace(self._ballast)
+        os.link(self._ballast, path / self._ballast.name)
+        self.stop_if_trapped(SAVING)
+        with self._connect():
+            shutil.copy(self._database, path)
+        self._history.note("count", "snapshots saved")
+
+    def restore(self, path):
+        self._database.unlink(missing_ok=True)
+        self.stop_if_trapped(LOADING)
+        is_whole = (path / self._ballast.name).read_bytes() == _BALLAST
+        self._check(is_whole, "snapshots", "its ballast has changed")
+        shutil.copy(path / self._database.name, self._home / "new").replace(self._database)
+        self._read("in a snapshot")
+        self._bookmark = None
+        self._history.note("count", "snapshots loaded into files")
+
+
+def _trap_uploads(books):
+    """Let a node freeze when an object is stored that no snapshot names yet."""
+    put = MemberPlace.put
+
+    async def put_and_look(*arguments):
+        await put(*arguments)
+        books.stop_if_trapped(UPLOADING)
+
+    MemberPlace.put = put_and_look
+
+
+async def follow(client, role, history, mutant):
+    books = (BooksInFiles if role.startswith(FILES) else Books)(role, history, mutant)
+    channel = await client.open_channel(CHANNEL)
+    _trap_uploads(books)
     async with (
-        wp.connect(url) as store,
-        channel.replica(
-            books.apply_across_awaits if mutant == "apply_across_awaits" else books.apply,
-            name="state",
-            save=books.save,
-            load=books.load,
-            snapshots=await store.open_log(SNAPSHOTS),
-            snapshot_every=SNAPSHOT_EVERY,
-            trim=True,
-        ) as replica,
+        channel.replica(**books.options(), snapshot_every=SNAPSHOT_EVERY, trim=True) as replica,
         asyncio.TaskGroup() as tasks,
     ):
         reads = [books.read(replica, how) for how in READS]
@@ -267,13 +388,13 @@ async def follow(client, role, history, url, mutant):
             tasks.create_task(work)
 
 
-async def main(role, path, url, mutant, *addresses):
+async def main(role, path, mutant, *addresses):
     history = History(path)
     async with wp.streaming.connect(addresses, timeout_s=PATIENCE_S) as client:
         if role == WRITERS:
             await write(client, history, mutant)
         else:
-            await follow(client, role, history, url, mutant)
+            await follow(client, role, history, mutant)
 
 
 if __name__ == "__main__":
