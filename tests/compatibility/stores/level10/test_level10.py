@@ -131,3 +131,24 @@ async def test_its_key_snapshot_and_positions_are_still_valid(unpacked, place):
                 assert await channel.subscriptions() == []
             with pytest.raises(wp.InvalidRequest, match="another channel"):
                 await anext((await client.open_channel("rows")).consume(positions, end="tail"))
+
+
+@with_complete_samples
+@pytest.mark.parametrize("backed_up", ["then", "now"])
+async def test_a_channel_of_its_backup_comes_with_its_snapshot(unpacked, backed_up):
+    directory = unpacked / "backup"
+    if backed_up == "now":
+        async with wp.connect(unpacked / "store") as store:
+            await backup.back_up(store, directory := unpacked / "later", ignore)
+    # The second one has no snapshot of its own, and depends on the first one's.
+    parts = Parts(channels={"first": "accounts", "second": "restored"})
+    async with (
+        wp.connect(unpacked / "other") as store,
+        Standalone(store) as alone,
+        alone.connect() as client,
+    ):
+        await restore_parts(store, client.environment, DirectorySource(directory), parts, ignore)
+        for name in parts.channels:
+            channel = await client.open_channel(name)
+            assert await state_of(channel, None) == [b"saved"] * 2 + [b"later"] * 2
+            assert await channel.subscriptions() == []

@@ -154,8 +154,11 @@ def test_the_commands_describe_verify_and_protect_a_users_log(tmp_path):
         ]
     assert run("log", "gc").exit_code == run("backup", str(tmp_path / "backup")).exit_code == 0
     assert "force the deletion" in run("log", "delete", "saved", "--yes").output
-    for part in sorted((tmp_path / "store").rglob("woodpecker.replicas/*/*-000000")):
-        assert all(run(*words).exit_code == 0 for words in checks)
+    for number in (2, 3):
+        (part,) = (tmp_path / "store").rglob(f"woodpecker.replicas/*/{number:020}-*-000000")
+        for words in checks:
+            assert (result := run(*words)).exit_code == 0, result.output
         part.unlink()
-    assert all("cannot start" in run(*words).output for words in checks)
+    for words in checks:
+        assert "cannot start" in run(*words).output
     assert "are lost with log 'saved'" in run("log", "delete", "saved", "--yes", "--force").output
