@@ -51,7 +51,7 @@ help:
 	@echo '  make test-integration  run the tests with processes, real servers, Kafka clients and a browser'
 	@echo '  make test-deep         run the model checks, the simulator tests and the tests that are too long for make test'
 	@echo '  make kill-short        run the tests that kill, pause and disconnect real processes'
-	@echo '  make sim               run the four fault simulators with the seeds of CI'
+	@echo '  make sim               run the five fault simulators with the seeds of CI'
 	@echo '  make mutants           measure how many of 120 random bugs the tests catch (ARGS=--help)'
 	@echo '  make counts            fail if a small request costs 15% more bytecodes than when last measured'
 	@echo '  make test-newest       run the fast tests with the newest dependencies and without uvloop'

@@ -70,7 +70,8 @@ def test_the_guide_from_the_example_to_its_removal(clone):
     clone.serve(START, lambda line: line.startswith("ready: "))
     check_the_output(clone.run(BY_ADDRESS))
 
-    printed = type_in(clone, pages.blocks(PAGE, "python", section="Build your own"))
+    printed = type_in(clone, pages.blocks(PAGE, "python"))
+    assert "[201, 201, 409]" in printed
     assert "[('ann', 70), ('bob', 30)]" in printed
     assert "(100,)" in printed
     assert "[('ann',)]" in printed
