@@ -33,7 +33,7 @@ def test_the_program_and_the_command(shell):
     state = asyncio.run(run(Rows()))
     assert (state.seen, state.loads) == (["row", "schema"] * 2, 1)
     (command,) = pages.blocks(PAGE, "")
-    assert "--force" in shell.run(f"! {command.strip()} --yes 2>&1")
+    assert "force the deletion" in shell.run(f"! {command.strip()} --yes 2>&1")
     shell.run(f"{command.strip()} --yes --force 2>&1")
     with pytest.raises(wp.OutOfRange, match="no snapshot has the name 'state'"):
         asyncio.run(run(Rows()))

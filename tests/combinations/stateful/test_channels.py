@@ -194,6 +194,11 @@ def test_a_replica_stops_only_at_a_gap(steps, gaps):
     assert gaps or coverage["replicas from a snapshot"]
 
 
+def test_a_replica_of_the_past_holds_nothing_after_a_restart():
+    steps = "Setup(); Send(); Replicate(); LookBack(); Restart(); Send(); Replicate(trim=True)"
+    assert run(parse(steps)) is None
+
+
 def test_a_state_in_files_is_resumed_and_rebuilt_through_a_growth_and_a_split():
     coverage = Counter()
     steps = (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import tracemalloc
 
 import pytest
@@ -23,7 +24,7 @@ from tests.unit.streaming.replicas.kit import (
 from tests.unit.tools.backup.kit import Address, back_up, restored
 
 import woodpecker as wp
-from woodpecker.log.replicas import snapshots
+from woodpecker.log.replicas.window import WINDOW_BYTES
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 from woodpecker.tools import backup
 
@@ -240,13 +241,11 @@ async def test_a_replica_that_outlives_restores_forgets_what_was_cut_off(lost, t
 @pytest.mark.deep
 def test_a_snapshot_is_streamed_in_both_directions(tmp_path, monkeypatch):
     monkeypatch.undo()
-    monkeypatch.setattr(snapshots, "PART_BYTES", 1 << 18)
-    monkeypatch.setattr("woodpecker.log.replicas.local_files.SPOOLED_BYTES", 1 << 18)
-    chunk, chunks, loaded = bytes(1 << 16), 256, []
+    chunk, chunks, loaded = bytes(1 << 20), 5 * WINDOW_BYTES >> 20, []
 
     def save(file):
         for _ in range(chunks):
-            file.write(chunk)
+            file.write(os.urandom(len(chunk)))
 
     def load(file):
         loaded.append(sum(map(len, iter(lambda: file.read(len(chunk)), b""))))

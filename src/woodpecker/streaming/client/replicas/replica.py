@@ -269,9 +269,8 @@ class ChannelReplica(BaseReplica):
         await super()._stop()
         await cancel_and_wait(self._timer, self._settling)
         await self._progress.stop_reading()
-        self._phase = CLOSED
         try:
-            await self._reporter.remove(self._parts)
+            await self._leave()
         finally:
             await self._snapshots.transfer.close()
 
@@ -415,7 +414,12 @@ class ChannelReplica(BaseReplica):
         assert self._following is not None
         await self._following
         self._check()
+        await self._leave()
+
+    async def _leave(self) -> None:
         self._phase = CLOSED
+        # A report ends the lease only in the coordinator's memory, which a failover would lose.
+        await self._snapshots.end_load()
         await self._reporter.remove(self._parts)
 
     async def _catch_up_first(self) -> None:
