@@ -13,6 +13,7 @@ value deletes its key, saves a snapshot, and prints all rows. docs/guides/databa
 import shutil
 import sys
 from pathlib import Path
+from typing import cast
 
 from rocksdict import Checkpoint, Options, Rdict, WriteBatch
 
@@ -90,7 +91,7 @@ def main(address: str, node: str, *changes: str) -> None:
             replica.snapshot()
     print("restored a snapshot" if rows.restores else "loaded nothing")
     for stored in rows.db.items():
-        print(*(str(part, "utf-8") for part in stored), sep="=")
+        print(b"=".join(cast("tuple[bytes, bytes]", stored)).decode())
     rows.db.close()
 
 

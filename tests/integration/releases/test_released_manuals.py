@@ -61,6 +61,22 @@ UPGRADE_STEPS = [
     ("examples/vector_store.py", "load=self._load,", 'name="state", load=self._load,'),
     ("tests/docs/test_vector_store.py", ", load=", ', name="state", load='),
     ("tests/docs/test_vector_store.py", "lambda file: file.read(),", "lambda _: None,"),
+    ("tests/docs/test_vector_store.py", '"node": "read"', '"node": "read manage"'),
+    (
+        "tests/docs/test_channel_replicas.py",
+        """        (name,) = {one.name for one in await rows.subscriptions()}
+        assert f"woodpecker subscription delete rows {name}\\n" in commands
+        await rows.delete_subscription(name)
+""",
+        """        await rows.delete_replica("state", force=True)\n""",
+    ),
+    (
+        "tests/docs/test_channel_replicas.py",
+        """    assert "cannot start" in cli.fails(14, "log", "verify", "rows-state")
+    cli.ok(*shlex.split(commands.splitlines()[-1])[1:])
+""",
+        "",
+    ),
     ("docs/reference/sinks.md", "coalesce(total, ", "coalesce(total_long, "),
     (
         "tests/docs/test_recovery.py",

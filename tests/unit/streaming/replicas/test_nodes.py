@@ -55,6 +55,7 @@ async def test_one_of_four_nodes_saves_each_snapshot(how):
         assert (sum(one.saves for one in states), await listed(db)) == (5, [4, 5])
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("restarts", ["never", "from its snapshot", "from its bookmark"])
 @on_virtual_time
 async def test_a_changed_state_is_saved_every_so_often_however_often_it_restarts(restarts):
@@ -139,6 +140,7 @@ async def test_an_upload_that_has_lost_its_lease_fails_and_can_be_repeated(monke
         assert await listed(db) == [2]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("slow", ["load", "blocking load", "apply"])
 @on_virtual_time
 async def test_no_trim_passes_a_node_before_it_follows(slow):

@@ -98,6 +98,7 @@ async def test_a_state_that_a_trim_has_passed_is_replaced_by_a_snapshot_or_refus
             assert (state.text, state.loads) == (ALL, 1)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("has_snapshot", [False, True])
 @pytest.mark.parametrize("lost", ["message", "partition"])
 @on_virtual_time
@@ -229,6 +230,7 @@ async def test_a_new_name_starts_from_its_seed_once_and_then_needs_it_no_more():
 # --- until ---
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("form", ["bookmark", "time", "duration"])
 @on_virtual_time
 async def test_the_history_that_is_kept_gives_each_earlier_state(form):
@@ -262,6 +264,7 @@ async def test_the_history_that_is_kept_gives_each_earlier_state(form):
         assert [len(one.nodes) for one in await db.rows.replicas()] == [1]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_until_needs_no_snapshot_and_follows_one_partition_of_a_bookmark():
     async with database() as db:
@@ -280,6 +283,7 @@ async def test_until_needs_no_snapshot_and_follows_one_partition_of_a_bookmark()
                 await db.rows.replica(len, until=stranger.bookmark)
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_past_whose_values_compaction_has_removed_is_refused():
     async with database() as db:
