@@ -384,10 +384,14 @@ async def _repair(bank, mode):
         with closing(sqlite3.connect(path)) as live, closing(sqlite3.connect(old)) as copy:
             live.backup(copy)
     # Only with journals must members run before the repair has ended, and they then refuse clients.
-    stopped = bank.processes if mode == "quorum" else ()
+    stopped = bank.processes if mode == "quorum" else [bank.writers]
     # After two saves, the channel and the store have lost what the old metadata names.
     await bank.saves(), await bank.saves()
     async with run.fault("metadata repaired"):
+        # No repair completes a barrier that the metadata has forgotten, and replicas end at it.
+        await bank.writers.kill()
+        async with bank.connect() as client:
+            await client.broadcast([CHANNEL], b"[]", barrier=True)
         bank.history.note("repair")
         await asyncio.gather(*(one.kill() for one in (cluster, *stopped)))
         for file in path.parent.glob(f"{path.name}*"):
