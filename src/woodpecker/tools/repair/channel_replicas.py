@@ -100,7 +100,7 @@ class _Relisting:
         usable = [head for head in own if await self._is_usable(head)]
         new = record or ReplicaRecord(name=key[0], partition=key[1], id=self._env.runtime.token())
         if newest is not None and (usable or not is_current):
-            new = copies.relisted(record, newest, usable, self._topic.vcid)
+            new = copies.relisted(record, newest, usable, self._hidden.manifest.log_id)
             new = replace(
                 new,
                 next_number=max(new.next_number, await self._highest(new) + 1),

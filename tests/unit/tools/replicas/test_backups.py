@@ -255,3 +255,18 @@ async def test_a_backup_without_holds_is_not_good_if_savers_overtake_it(tmp_path
         once(monkeypatch, backup.copying._Copier, "fold_all", lambda: db.save("cde"), after=True)
         with pytest.raises(wp.Corrupt, match=r"incomplete.*cannot start"):
             await back_up(db.client, tmp_path)
+
+
+@on_virtual_time
+async def test_a_restored_store_and_its_original_leave_each_others_parts_in_another_store():
+    async with database() as db, wp.connect("memory://", runtime=db.env.runtime) as other:
+        db.log = await other.create_log("far")
+        await db.save("abc")
+        await db.site.back_up()
+        async with db.restored() as copy, copy.running():
+            copy.log = db.log
+            await copy.save("xyz")
+            assert await db.state() == "abc"
+            await db.save("defg")
+            assert await copy.state() == "abcxyz"
+            assert await db.state() == "abcdefg"

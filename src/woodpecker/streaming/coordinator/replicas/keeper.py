@@ -318,7 +318,7 @@ class Keeper:
     ) -> SaveBegun | None:
         folder = own_folder(record)
         if store is not None:
-            prefix = names.guest_prefix(record.id, self.partitions.vcid)
+            prefix = names.guest_prefix(record.id, self.log.log_id)
             folder = SnapshotFolder(prefix=prefix, log=request.log, store=store)
         if (base := rules.base_for(found.valid, request.keep, folder)) is not None:
             heads, _ = await read_heads(self.log, record, [entry_of(base)], afresh=True)

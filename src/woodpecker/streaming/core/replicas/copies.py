@@ -40,7 +40,9 @@ def with_only(record: ReplicaRecord, heads: Sequence[SnapshotHead]) -> ReplicaRe
     """Return a record without leases that lists these snapshots, which are newest first [C1201]."""
     known = {entry.token: entry for entry in record.snapshots}
     listed = tuple(known.get(head.token) or entry_of(head) for head in heads)
-    return replace(record, snapshots=listed, retired=(), saving=None, pinned=())
+    # The original may still run, and need what it has in other stores.
+    folders = tuple(folder for folder in record.folders if not folder.store)
+    return replace(record, snapshots=listed, retired=(), saving=None, pinned=(), folders=folders)
 
 
 def in_hidden_log(head: SnapshotHead, replica_id: str) -> SnapshotHead:
@@ -109,12 +111,12 @@ def guest_of(
 
 
 def relisted(
-    found: ReplicaRecord | None, newest: SnapshotHead, usable: Sequence[SnapshotHead], vcid: int
+    found: ReplicaRecord | None, newest: SnapshotHead, usable: Sequence[SnapshotHead], log_id: str
 ) -> ReplicaRecord:
     """Return the record that lists the usable snapshots with the id of the newest head again [C1202].
 
     Args:
-        vcid: that of the channel's partition 0.
+        log_id: that of the hidden log.
     """
     heads: list[SnapshotHead] = []
     for head in sorted(usable, key=lambda candidate: candidate.number, reverse=True):
@@ -130,7 +132,7 @@ def relisted(
         head.folder
         for head in (newest, *usable)
         if head.folder.log
-        and (not head.folder.store or head.folder.prefix == names.guest_prefix(found.id, vcid))
+        and (not head.folder.store or head.folder.prefix == names.guest_prefix(found.id, log_id))
     )
     return replace(
         # An empty list would turn the damaged snapshots into garbage, which may yet be mended.

@@ -42,12 +42,12 @@ def own_prefix(replica_id: str) -> str:
     return f"{OBJECT_PREFIX}{replica_id}/"
 
 
-def guest_prefix(replica_id: str, vcid: int) -> str:
+def guest_prefix(replica_id: str, hidden_log_id: str) -> str:
     """Return the prefix of a replica's parts in a user's log.
 
-    A channel that is restored under a new name gets a new vcid, and so leaves the original's alone.
+    Every restore gives the hidden log a new id, so a copy and its original never share a folder.
     """
-    return f"{OBJECT_PREFIX}{replica_id}.{vcid}/"
+    return f"{OBJECT_PREFIX}{replica_id}.{hidden_log_id}/"
 
 
 def save_prefix(number: int, token: str) -> str:
