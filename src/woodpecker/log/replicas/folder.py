@@ -61,7 +61,14 @@ class Folder:
             raise
 
     def new_workspace(self, token: str) -> Path:
-        """Create a folder for one snapshot, whose files belong into its subfolder ``FILES``."""
+        """Create a folder for one snapshot, whose files belong into its subfolder ``FILES``.
+
+        Raises: InvalidRequest: the folder was deleted, and cannot be made and locked again.
+        """
+        with self._changing:
+            if self._fd is not None and not _is_lock_of(self._fd, self.path):
+                deleted, self._fd, self.kept = self._fd, _lock(self.path), None
+                os.close(deleted)
         (workspace := self.path / f"snapshot-{token}").mkdir(0o700)
         return workspace
 
@@ -140,6 +147,13 @@ def _lock(path: Path) -> int:
             "close that one, or give each replica its own folder"
         )
     return fd
+
+
+def _is_lock_of(fd: int, path: Path) -> bool:
+    try:
+        return os.path.samestat(os.fstat(fd), (path / LOCK).stat())
+    except FileNotFoundError:
+        return False
 
 
 def _read_kept(workspace: Path) -> KeptSnapshot | None:

@@ -180,6 +180,49 @@ async def test_a_state_moves_from_a_stream_to_files_and_out_of_a_log(in_log, tmp
             assert (sorted(state.seen), state.lists) == (["a0", "a1", "b0", "b1"], [])
 
 
+@pytest.mark.parametrize("whole", [False, True])
+@on_virtual_time
+async def test_a_folder_that_is_deleted_under_a_running_node_is_made_and_locked_again(
+    whole, tmp_path
+):
+    folder = tmp_path / "node"
+    async with database() as db:
+        async with InFiles().of(db.rows, folder=folder, trim=True) as replica:
+            for name in "abc":
+                await write_round(db, name, replica)
+                await replica.snapshot()
+                with pytest.raises(wp.InvalidRequest, match="in use by another replica"):
+                    await InFiles().of(db.rows, folder=folder)
+                shutil.rmtree(folder)
+                if not whole:
+                    folder.mkdir()
+            await write_round(db, "d", replica)
+            async with InFiles().of(db.rows, folder=folder):
+                with pytest.raises(wp.InvalidRequest, match="in use by another replica"):
+                    await replica.snapshot()
+            await replica.snapshot()
+        async with (state := InFiles()).of(db.rows):
+            assert (len(state.seen), state.lists) == (8, [])
+
+
+@on_virtual_time
+async def test_a_node_that_lacks_only_a_function_is_not_told_to_restore_a_backup():
+    async with database() as db:
+        await with_snapshots(db, "abc")
+        with pytest.raises(wp.OutOfRange, match=r"needs load=.*pass what they need") as raised:
+            await InFiles().of(db.rows)
+        assert "backup" not in str(raised.value)
+
+
+@on_virtual_time
+async def test_a_node_of_one_partition_is_told_why_it_finds_no_snapshot_of_the_whole_channel():
+    async with database() as db:
+        await with_snapshots(db, "abc")
+        for options in ({}, {"name": "shard", "seed": "state"}):
+            with pytest.raises(wp.OutOfRange, match="only replicas of the same partition"):
+                await Rows().of(db.rows.partition(1), **options)
+
+
 # --- a load that raises ---
 
 

@@ -32,6 +32,10 @@ from woodpecker.streaming.requests.holds import Fit
 from woodpecker.streaming.requests.replicas import SnapshotFault
 
 NEWER_SNAPSHOT_POLL_MS = 1_000.0
+ARGUMENT_ADVICE = (
+    "pass what they need, or run the program that saved them. If they hold another kind of state, "
+    "give this one its own name="
+)
 
 _log = logging.getLogger("woodpecker.replica")
 
@@ -87,6 +91,7 @@ class Starter:
         self._reloaded: str | None = None  # the token of the snapshot that closed the last gap
         self._skip: dict[str, list[int]] = {}  # by name
         self._faults: dict[str, bool] = {}  # whether each is damage
+        self._lacks_argument = False  # a snapshot was passed over that another call could load
 
     async def start(self) -> None:
         """Begin for the first time."""
@@ -119,7 +124,7 @@ class Starter:
 
     async def _patiently(self, patience_ms: int | None, error: OutOfRange | None) -> None:
         retries = RetryBudget(self._runtime, repr(self._state), patience_ms)
-        self._skip, self._faults, gap = {}, {}, None
+        self._skip, self._faults, self._lacks_argument, gap = {}, {}, False, None
         while True:
             try:
                 points = await self._progress.read_points()
@@ -275,6 +280,7 @@ class Starter:
             problem = problem or "was made by save=, so it needs load="
         if problem is not None:
             self._faults[f"{named} {problem}"] = False
+            self._lacks_argument = True
             return False
         if len(head.positions) > len(points):
             # The channel has grown since. The state needs all tombstones of those partitions anyway.
@@ -306,7 +312,8 @@ class Starter:
         if functions.load is None and functions.restore is None:
             text = f"{self._state!r} needs load= or restore=, and snapshots, to go on: {why}"
         elif self._faults:
-            text = f"{self._state!r} cannot start: {'; '.join([why, *self._faults])}: {ADVICE}"
+            advice = ARGUMENT_ADVICE if self._lacks_argument else ADVICE
+            text = f"{self._state!r} cannot start: {'; '.join([why, *self._faults])}: {advice}"
         elif listed:
             text = (
                 f"{self._state!r} cannot start: {why}, and all its snapshots are newer than "
@@ -319,6 +326,11 @@ class Starter:
                 text += (
                     ". A new replica of a trimmed channel must start from another one's snapshot: "
                     "pass that name as seed=. `woodpecker replica list` shows the names"
+                )
+            if not self._progress.layout.is_whole:
+                text += (
+                    ". Note that only replicas of the same partition share snapshots, so this one "
+                    "cannot use those of the whole channel"
                 )
         if not is_empty:
             text += ". If the channel still has its first messages, start with an empty state"
