@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.unit.streaming.replicas.kit import Rows, database, send
+from tests.unit.streaming.replicas.kit import Rows, database, send, with_snapshots, write_round
 
 import woodpecker as wp
 from woodpecker.streaming import MessageList
@@ -76,3 +76,20 @@ async def test_a_name_that_is_too_long_for_its_partitions_is_refused_with_its_ow
         with pytest.raises(wp.InvalidRequest, match=r"200 characters.* at most 198 .*':3'"):
             await db.client.create_channel("n" * 200, partitions=4)
         await db.client.create_channel("n" * 198, partitions=4)
+
+
+@on_virtual_time
+async def test_the_description_says_when_a_forced_trim_has_passed_all_snapshots():
+    async def problems():
+        return [replica.problem for replica in await db.rows.replicas()]
+
+    async with database() as db:
+        await with_snapshots(db, "abc")
+        async with Rows().of(db.rows) as replica:
+            await write_round(db, "d", replica)
+            assert await problems() == [None]
+            await db.rows.trim("latest", force=True)
+            (problem,) = await problems()
+            assert "no node can start" in problem and "still running" in problem
+            await replica.snapshot()
+            assert await problems() == [None]

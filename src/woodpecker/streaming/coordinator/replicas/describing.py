@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from woodpecker.base.runtime.runtime import Runtime
@@ -36,6 +37,10 @@ from woodpecker.streaming.requests.replicas import (
 )
 
 MEASURING_S = 3.0  # a lag that takes longer to find is unknown
+STRANDED = (
+    "no node can start, because messages that follow its newest snapshot were removed: save a "
+    "snapshot from a node that is still running, or restore a backup"
+)
 
 Place = tuple[VchannelRecord, Position]
 
@@ -54,10 +59,14 @@ async def describe(
     owners: Owners,
     topics: Sequence[VchannelRecord],
     subjects_of: Callable[[VchannelRecord], Awaitable[list[Subject]]],
+    *,
+    checks: bool,
 ) -> list[ReplicaInfo]:
     """Describe the replicas of some channels.
 
     A channel whose records cannot be read appears as a replica without a name, with that problem.
+    ``checks`` also asks each partition's leader whether a node could start, which costs too much
+    for the lists that monitoring polls.
     """
     infos: list[ReplicaInfo] = []
 
@@ -71,7 +80,7 @@ async def describe(
         return []
 
     subjects = [one for found in await in_pool(of_topic, topics, AT_ONCE) for one in found]
-    stored = await in_pool(_stored, subjects, AT_ONCE)
+    stored = await in_pool(partial(_stored, checks=checks), subjects, AT_ONCE)
     seen = [[(one, _places(of, one)) for one in of.nodes.seen.values()] for of in subjects]
     places = (place for nodes in seen for _, own in nodes for place in own)
     backlogs = await _measure(owners, places)
@@ -85,7 +94,7 @@ async def describe(
     return sorted(infos, key=lambda info: info.channel)
 
 
-async def _stored(subject: Subject) -> ReplicaInfo:
+async def _stored(subject: Subject, *, checks: bool) -> ReplicaInfo:
     partitions, keeper = subject.partitions, subject.keeper
     info = ReplicaInfo(
         channel=partitions.channel, name=subject.name, partition=partitions.partition
@@ -97,6 +106,10 @@ async def _stored(subject: Subject) -> ReplicaInfo:
         heads, problems = await read_heads(keeper.log, record, rules.needed(record))
     except WoodpeckerError as error:
         heads, problems, problem = {}, {}, problem or f"its snapshots cannot be read: {error}"
+    usable = [heads[one.number] for one in rules.intact(record) if one.number in heads]
+    if checks and usable and not problem and await _is_passed(partitions, usable[0]):
+        # A newer snapshot may have been listed meanwhile, and trimmed the channel.
+        problem = STRANDED if keeper.record == record else ""
     snapshots = [
         replace(
             _snapshot(one, heads.get(one.number), partitions.first_number),
@@ -113,6 +126,15 @@ async def _stored(subject: Subject) -> ReplicaInfo:
         snapshots=snapshots,
         problem=problem,
     )
+
+
+async def _is_passed(partitions: FollowedPartitions, newest: SnapshotHead) -> bool:
+    """Whether the channel is known to lack something that follows a snapshot."""
+    with suppress(TimeoutError, Refused, WoodpeckerError):
+        async with asyncio.timeout(MEASURING_S):
+            verdict = await partitions.misfit(newest.positions)
+            return verdict is not None and verdict.is_in_history
+    return False
 
 
 def _snapshot(listed: ListedSnapshot, head: SnapshotHead | None, first: int) -> SnapshotInfo:

@@ -288,7 +288,7 @@ class Replicas:
             await self._catalog.find([request.channel])
             topic, _ = self._resolve(ReplicaRef(channel=request.channel, name=""))
             await self._channel(topic)
-            return requests.ReplicaInfos(replicas=await self._described([topic]))
+            return requests.ReplicaInfos(replicas=await self._described([topic], checks=True))
         await self._wait_for_scan()
         known, count = {*self._channels, *self._nodes, *self._unread}, 0
         page: list[VchannelRecord] = []
@@ -309,7 +309,9 @@ class Replicas:
             text = "the coordinator is still looking for the replicas"
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=1_000))
 
-    async def _described(self, topics: Sequence[VchannelRecord]) -> list[requests.ReplicaInfo]:
+    async def _described(
+        self, topics: Sequence[VchannelRecord], *, checks: bool = False
+    ) -> list[requests.ReplicaInfo]:
         async def subjects(topic: VchannelRecord) -> list[describing.Subject]:
             if topic.vcid in self._unread:
                 await self._channel(topic)
@@ -320,7 +322,9 @@ class Replicas:
                 for key, nodes in sorted(self._nodes.get(topic.vcid, {}).items())
             ]
 
-        return await describing.describe(self._runtime, self._owners, topics, subjects)
+        return await describing.describe(
+            self._runtime, self._owners, topics, subjects, checks=checks
+        )
 
     async def _delete(self, request: requests.DeleteReplica) -> requests.ReplicaDeleted:
         ref = request.replica
