@@ -19,7 +19,7 @@
 9      slices of the archive are joined up to a gigabyte; partial archives
 10     barriers; broadcasts have properties, name their origin, share their appends and may expire;
        journals prove read points
-11     added partitions cut every partition; conditional writes
+11     added partitions cut every partition; conditional writes; the holds and snapshots of replicas
 =====  =======================================================================================
 
 A new store begins at the newest level, and the level is never lowered. This version serves stores from
