@@ -19,7 +19,7 @@ import threading
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from types import TracebackType
+from types import EllipsisType, TracebackType
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -62,6 +62,7 @@ from woodpecker.streaming.client.replicas.options import ReplicaOptions, Until
 from woodpecker.streaming.client.replicas.replica import ApplyList
 from woodpecker.streaming.client.subscriptions import subscription as subscription_module
 from woodpecker.streaming.client.write import producer as producer_module
+from woodpecker.streaming.client.write.conditions import Reads, Since
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 __all__ = [
@@ -744,11 +745,12 @@ class Producer(Shown, Handle):
         key: Text | None = None,
         properties: PropertyInput | None = None,
         type: str | None = None,
+        unchanged_since: Since | EllipsisType = ...,
+        reads: Reads = (),
     ) -> Future[Position]:
         """Queue one message, and return a future that gives its position once it is durable.
 
-        If the queue is full, the call waits for room. The other errors of
-        ``woodpecker.streaming.Producer.submit`` are set on the future.
+        If the queue is full, the call waits for room. Other errors are set on the future.
         """
         submit = functools.partial(
             self._inner.submit,
@@ -756,6 +758,8 @@ class Producer(Shown, Handle):
             key=key and unchanging(key),
             properties=properties and unchanging(properties),
             type=type,
+            unchanged_since=unchanged_since,
+            reads=reads.copy() if isinstance(reads, set) else unchanging(reads),
         )
         return self._inbox.put(submit, getattr(payload, "payload", payload))
 

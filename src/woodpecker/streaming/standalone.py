@@ -60,6 +60,10 @@ class Standalone:
         Raises:
             InvalidRequest: ``kafka_port`` is invalid, or the ``kafka`` extra is not installed.
         """
+        if isinstance(store, str):
+            raise InvalidRequest(
+                "Standalone needs a client, not a URL: open it with wp.connect(url)"
+            )
         self._store = store
         self._mode = mode
         self._network: MemoryNetwork | None = None

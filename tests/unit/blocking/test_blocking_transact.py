@@ -47,3 +47,16 @@ def test_what_would_hang_or_never_run_is_refused():
                 replica.transact(producer, ["n"], lambda: replica.transact(producer, ["n"], list))
             with pytest.raises(wp.InvalidRequest, match="of the same client"):
                 replica.transact(other.create_channel("rows").producer(), ["n"], list)
+
+
+def test_a_service_refuses_the_url_of_a_store():
+    with pytest.raises(wp.InvalidRequest, match=r"wp\.connect"):
+        wp.streaming.Standalone("memory://")
+
+
+def test_a_submitted_message_can_have_a_condition():
+    with blocking_client() as client, client.create_channel("rows").producer() as producer:
+        first = producer.send(b"", key="a")
+        second = producer.submit(b"", key="b", unchanged_since=first, reads=["a"]).result()
+        lost = producer.submit(b"", key="c", unchanged_since=first, reads=["b"])
+        assert lost.exception().position == second

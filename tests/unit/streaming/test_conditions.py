@@ -197,7 +197,7 @@ async def test_a_large_message_counts_for_its_key_and_takes_no_condition():
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"unchanged_since": None, "reads": ["a"]}, "reads needs unchanged_since"),
+        ({"unchanged_since": ..., "reads": ["a"]}, "reads needs unchanged_since"),
         ({"unchanged_since": 7}, "a bookmark or a Position"),
         ({"unchanged_since": ""}, "is not a bookmark"),
         ({"unchanged_since": "p1.x"}, "is not a position"),
@@ -349,3 +349,48 @@ async def test_a_replica_that_lags_behind_a_growth_has_no_valid_bookmark(counts)
             for since in outdated:
                 await cause_of(producer.send(b"lost update", key=key, unchanged_since=since))
             await producer.send(b"new", key=key, unchanged_since=replica.bookmark)
+
+
+@pytest.mark.parametrize(
+    "kept",
+    [
+        lambda position: position,
+        lambda position: position.to_string(),
+        lambda position: wp.Position.from_string(position.to_string()),
+        lambda position: pickle.loads(pickle.dumps(position)),
+    ],
+)
+@on_virtual_time
+async def test_a_position_between_messages_does_not_excuse_the_next_one(kept):
+    async with begun() as (db, producer, first), db.rows.replica(Rows().apply) as replica:
+        async with db.rows.consume_batches(end="tail") as reader:
+            assert [len(batch) async for batch in reader] == [1]
+            places = [*await reader.positions(), *replica.positions, await db.rows.read_point()]
+
+        second = await producer.send(b"second", key="a")
+        for place in places:
+            lost = producer.send(b"lost", key="a", unchanged_since=kept(place))
+            assert await cause_of(lost) == second
+
+        async with producer.transaction() as tx:
+            await tx.send_many(rows("b", "a"))
+        lost = producer.send(b"lost", key="a", unchanged_since=kept(tx.position.after()))
+        assert await cause_of(lost) == tx.position.after()
+        point = await db.rows.read_point()
+        assert wp.Position.from_string(point.to_string()).tick == point.tick > first.tick
+        await producer.send(b"last", key="a", unchanged_since=kept(point))
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+@on_virtual_time
+async def test_a_missing_version_does_not_turn_the_check_off(partitions):
+    async with database(partitions) as db, db.rows.producer() as producer:
+        for call in (
+            lambda: producer.send(b"lost", key="a", unchanged_since=None),
+            lambda: producer.send_many(rows("a"), unchanged_since=None),
+            lambda: producer.submit(b"lost", key="a", unchanged_since=None),
+            lambda: producer.delete("a", unchanged_since=None),
+        ):
+            with pytest.raises(wp.InvalidRequest, match="omit the argument"):
+                await call()
+        assert await stored(db.rows) == []

@@ -670,7 +670,7 @@ class Channel(ChannelAdmin):
         self._layout.require_one("a read point")
         point = await self._layout.read_point(self._info)
         position = point.stable if stable and point.stable is not None else point.position
-        return position.of(replace(origin_of(self._info), created_tick=point.created_tick))
+        return position.boundary_of(replace(origin_of(self._info), created_tick=point.created_tick))
 
     def _deliveries(
         self,

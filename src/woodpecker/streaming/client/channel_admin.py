@@ -172,7 +172,7 @@ class ChannelAdmin(QueueAdmin):
         await descriptions.delete_replica(env, layout, name, force=force, missing_ok=missing_ok)
 
     def _placed(self, position: Position, index: int = 0) -> Position:
-        return position.of(origin_of(self._layout.partitions[index]))
+        return position.boundary_of(origin_of(self._layout.partitions[index]))
 
     async def _admins(self) -> list[SubscriptionAdmin]:
         return [self._admin_of(info) for info in await self._layout.current()]

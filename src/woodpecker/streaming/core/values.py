@@ -60,9 +60,14 @@ class GrowthCut:
     offset: int
 
 
+# The string of a boundary has this minus its tick, which is below -1. Released programs refuse
+# a string with a further number, but resume at this one.
+_BOUNDARY_TICKS = -3
+
+
 class _WithOrigin:
     # The origin is no field of ``Position``, because released programs unpack and store the fields.
-    __slots__ = ("_origin",)
+    __slots__ = ("_is_boundary", "_origin")
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -96,6 +101,7 @@ class Position(_WithOrigin):
         """Return the position directly after this one, at which to resume reading."""
         following = replace(self, index=self.index + 1)
         object.__setattr__(following, "_origin", self.origin)
+        object.__setattr__(following, "_is_boundary", True)
         return following
 
     @property
@@ -112,12 +118,24 @@ class Position(_WithOrigin):
         """Internal: return the same position with this origin."""
         return position_in(origin, self.seq, self.index, self.tick, self.low, self.term)
 
+    @property
+    def is_boundary(self) -> bool:
+        """Internal: whether it only ends what was read, so its own message has not been seen."""
+        return getattr(self, "_is_boundary", False)
+
+    def boundary_of(self, origin: PartitionId | None) -> Position:
+        """Internal: return the same position with this origin, as the end of what was read."""
+        boundary = self.of(origin)
+        object.__setattr__(boundary, "_is_boundary", True)
+        return boundary
+
     def to_string(self) -> str:
         """Return a short, URL-safe string from which ``from_string`` restores the position."""
         from woodpecker.streaming.core.position_text import text_of  # noqa: PLC0415  commands start faster
 
         origin = () if self.origin is None else astuple(self.origin)
-        return text_of([*map(int, (self.seq, self.index, self.tick, self.low, self.term)), *origin])
+        tick = _BOUNDARY_TICKS - self.tick if origin and self.is_boundary else self.tick
+        return text_of([*map(int, (self.seq, self.index, tick, self.low, self.term)), *origin])
 
     @staticmethod
     def from_string(text: str) -> Position:
@@ -134,7 +152,12 @@ class Position(_WithOrigin):
             case [seq, index, tick, low, term, vcid, number, created] if (
                 0 <= min(vcid, number, created) <= max(vcid, number, created) < 1 << 63
             ):
-                return position_in(PartitionId(vcid, number, created), seq, index, tick, low, term)
+                origin = PartitionId(vcid, number, created)
+                if tick < -1:
+                    return Position(seq, index, _BOUNDARY_TICKS - tick, low, term).boundary_of(
+                        origin
+                    )
+                return position_in(origin, seq, index, tick, low, term)
         raise InvalidRequest(
             f"{brief(text)} is not a position, or is damaged: give all of what to_string() returned"
         )
@@ -143,7 +166,9 @@ class Position(_WithOrigin):
 def _state_of(position: Position) -> list[Any]:
     # Older versions load the fields, of which a subclass may have more, and ignore what follows.
     values = [getattr(position, spec.name) for spec in fields(position)]
-    return values if position.origin is None else [*values, astuple(position.origin)]
+    if position.origin is None:
+        return values
+    return [*values, astuple(position.origin), *([True] if position.is_boundary else [])]
 
 
 def _set_state(position: Position, state: list[Any]) -> None:
@@ -152,6 +177,7 @@ def _set_state(position: Position, state: list[Any]) -> None:
         object.__setattr__(position, spec.name, value)
     for origin in state[len(own) :][:1]:
         object.__setattr__(position, "_origin", PartitionId(*origin))
+    object.__setattr__(position, "_is_boundary", state[len(own) + 1 :][:1] == [True])
 
 
 # Python 3.11.3 and older replace methods of these names that the class defines itself.

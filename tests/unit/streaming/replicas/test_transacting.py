@@ -239,7 +239,7 @@ async def test_a_function_that_waits_for_its_own_replica_is_refused():
 @on_virtual_time
 async def test_a_timeout_says_whether_the_write_may_have_happened():
     async with a_node() as node:
-        with pytest.raises(TimeoutError):
+        with pytest.raises(TimeoutError, match="written nothing"):
             await node.transact(["n"], lambda: asyncio.sleep(9), timeout_s=1)
         before_writes(node, lambda: asyncio.sleep(9))
         with pytest.raises(wp.OutcomeUnknown, match="may have been written"):
@@ -389,3 +389,23 @@ async def test_wrong_arguments_are_refused_and_write_nothing():
 def test_delays_grow_up_to_a_bound_and_every_other_attempt_has_none():
     assert [delay_ms(count, 10, 0.5) for count in (1, 2, 3, 4, 16, 100)] == [0, 10, 0, 20, 20, 20]
     assert delay_ms(2, 30_000, 1.0) == transacting.MOST_DELAY_MS
+
+
+@on_virtual_time
+async def test_all_keys_need_a_producer_of_one_partition():
+    async with a_node(2) as node:
+        with pytest.raises(wp.InvalidRequest, match="only one of the 2 partitions"):
+            await node.transact("all", lambda: put("sum", sum(node.values.values())))
+        assert await node.transact("all", lambda: None) == await stored(node.db.rows) == []
+        async with node.db.rows.partition(1).producer() as producer:
+            await node.replica.transact(producer, "all", lambda: put("sum", 0))
+        assert node.values == {"sum": 0}
+
+
+@on_virtual_time
+async def test_all_keys_are_refused_once_the_channel_has_grown():
+    async with a_node() as node:
+        before_writes(node, lambda: node.db.client.alter_channel("rows", partitions=2))
+        with pytest.raises(wp.InvalidRequest, match="only one of the 2 partitions"):
+            await node.transact("all", lambda: put("sum", 0))
+        assert await stored(await node.db.client.open_channel("rows")) == []

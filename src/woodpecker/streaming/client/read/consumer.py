@@ -244,7 +244,9 @@ class Consumer:
         signal = None
         if self._asked.ticks:
             signal = TickSignal(frame.tick)
-            signal.position = max(frame.position, self.next or frame.position).of(self.origin)
+            signal.position = max(frame.position, self.next or frame.position).boundary_of(
+                self.origin
+            )
         self._reach(frame.position, signal)
 
     def _reach(self, position: Position, signal: TickSignal | None = None) -> None:

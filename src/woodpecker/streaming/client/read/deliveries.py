@@ -273,7 +273,7 @@ class ChannelDeliveries:
     def _position_of(self, number: int) -> Position | None:
         consumer = self._parts[number].consumer
         if (position := self._positions.get(number, consumer.first)) is not None:
-            return position.of(consumer.origin)
+            return position.boundary_of(consumer.origin)
         return position_of(self._starts.get(number, self._asked.start))
 
     def _ask_progress(self, number: int) -> None:

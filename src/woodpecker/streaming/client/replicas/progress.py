@@ -30,7 +30,7 @@ _GRAVITY = Fit.CONTINUES, Fit.LACKS_TOMBSTONE, Fit.TRIMMED, Fit.CUT_OFF, Fit.FOR
 def position_of(place: SnapshotPosition, number: int) -> Position:
     """Return the position at which a state is continued in the partition with this number."""
     origin = PartitionId(place.vcid, number, place.created_tick)
-    return Position(place.seq, place.index, place.tick, place.low, place.term).of(origin)
+    return Position(place.seq, place.index, place.tick, place.low, place.term).boundary_of(origin)
 
 
 def place_of(at: Position, tombstones: tuple[int, int] = (0, 0)) -> SnapshotPosition:
@@ -144,7 +144,7 @@ class ReplicaProgress:
 
     def with_origins(self, positions: Iterable[Position]) -> list[Position]:
         """Return a position for each partition, as users get them."""
-        return [position.of(self.origin(at)) for at, position in enumerate(positions)]
+        return [position.boundary_of(self.origin(at)) for at, position in enumerate(positions)]
 
     def places(self) -> tuple[SnapshotPosition, ...]:
         """Return those for a snapshot of the state."""

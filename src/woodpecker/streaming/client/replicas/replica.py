@@ -205,8 +205,8 @@ class ChannelReplica(BaseReplica):
 
         Args:
             producer: An open producer of this replica's channel or partition.
-            keys: The keys that the function reads, or ``"all"``. Those that it writes are checked
-                too. All must belong to one partition.
+            keys: The keys that the function reads, or ``"all"`` for all in the producer's only
+                partition. Those that it writes are checked too. All must belong to one partition.
             timeout_s: How long the call may take. By default, it gives up only if its attempts have
                 conflicted for the client's ``timeout_s``.
         Returns:

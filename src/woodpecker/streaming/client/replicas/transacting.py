@@ -114,6 +114,10 @@ class Transactor:
                     f"transact got no answer to its write within timeout_s={timeout_s:g}, so it "
                     "may have been written. Look for it in the state before you write it again"
                 ) from None
+            if limit.expired():
+                raise TimeoutError(
+                    f"transact has written nothing within timeout_s={timeout_s:g}: call it again"
+                ) from None
             raise
         return call.written
 
@@ -199,6 +203,12 @@ class Transactor:
         producer = call.producer
         if not isinstance(producer, PartitionedProducer):
             return origin_of(producer._info).number - self._layout.first_number  # noqa: SLF001  as above
+        if call.reads == "all" and (count := len(self._state.progress.positions)) > 1:
+            raise InvalidRequest(
+                f'"all" would protect only one of the {count} partitions that the function can '
+                "read. Nothing was written: list its keys, or pass the producer of the partition "
+                "that has them all, from channel.partition(number).producer()"
+            )
         key = None if isinstance(first, bytes) else first.key
         return partition_of(key, len(producer._parts)) if key else None  # noqa: SLF001  as above
 

@@ -279,7 +279,7 @@ class PartitionSubscription:
     def position(self) -> Position:
         """The position below which everything is acknowledged."""
         acks, deliveries = self._opened
-        return acks.done.of(deliveries.consumer.origin)
+        return acks.done.boundary_of(deliveries.consumer.origin)
 
     @property
     def lag(self) -> int:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain, islice
 from reprlib import repr as brief
+from types import EllipsisType
 from typing import Literal
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -59,15 +60,21 @@ Call = tuple[int, int, Condition]
 
 
 def condition_of(
-    since: Since | None, reads: Reads, count: int, settings: StreamSettings
+    since: Since | EllipsisType | None, reads: Reads, count: int, settings: StreamSettings
 ) -> Condition:
     """Return the condition of a call with ``count`` messages. Raises: InvalidRequest."""
     places: Mapping[int, Place]
     if isinstance(since, Position):
-        places = _place_of(since, 1)
+        places = _place_after(since)
     elif isinstance(since, str):
         places = _parsed(since)
     elif since is None:
+        # A missing header or version, or a conflict without a position, must not skip the check.
+        raise InvalidRequest(
+            "unchanged_since is None, which would check nothing: give a bookmark that you took "
+            "before you read, also for a new key. To write without a condition, omit the argument"
+        )
+    elif since is ...:
         raise InvalidRequest("reads needs unchanged_since: give the bookmark of what you have read")
     else:
         raise InvalidRequest(f"unchanged_since is a bookmark or a Position, not {brief(since)}")
@@ -85,8 +92,13 @@ def _parsed(text: str) -> Mapping[int, Place]:
     from woodpecker.streaming.core.bookmarks import positions_in  # noqa: PLC0415  commands start faster
 
     if text.lstrip("\ufeff").lstrip().startswith(position_text.PREFIX):
-        return _place_of(Position.from_string(text), 1)
+        return _place_after(Position.from_string(text))
     return dict(chain.from_iterable(_place_of(at, 0).items() for at in positions_in(text)))
+
+
+def _place_after(known: Position) -> dict[int, Place]:
+    # The message at a read point, or at a reader's position, is the first that it has not seen.
+    return _place_of(known, 0 if known.is_boundary else 1)
 
 
 def _place_of(at: Position, skipped: int) -> dict[int, Place]:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from itertools import chain
 from reprlib import repr as brief
+from types import EllipsisType
 from typing import Self
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
@@ -194,11 +195,11 @@ class PartitionedProducer(Producer):
         messages: Iterable[Payload | Message],
         *,
         ephemeral: bool = False,
-        unchanged_since: Since | None = None,
+        unchanged_since: Since | EllipsisType = ...,
         reads: Reads = (),
     ) -> list[Position]:
         """See ``Producer``. Raises: InvalidRequest: they are of several partitions."""
-        if unchanged_since is not None or reads != ():
+        if unchanged_since is not ... or reads != ():
             return await super().send_many(
                 messages, ephemeral=ephemeral, unchanged_since=unchanged_since, reads=reads
             )

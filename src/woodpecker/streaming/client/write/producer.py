@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from reprlib import repr as brief
-from types import TracebackType
+from types import EllipsisType, TracebackType
 from typing import Any, Self
 
 from woodpecker.base.invalid_option import InvalidOption
@@ -193,7 +193,7 @@ class Producer:
         properties: PropertyInput | None = None,
         type: str | None = None,
         ephemeral: bool = False,
-        unchanged_since: Since | None = None,
+        unchanged_since: Since | EllipsisType = ...,
         reads: Reads = (),
     ) -> Position | Any:  # noqa: ANN401 -- None if ephemeral; other callers need no check for it
         """Send one message, and return its position once it is durable.
@@ -227,7 +227,7 @@ class Producer:
             Closed: The producer is not open, or has ended.
         """
         message = self.message(payload, key, properties, type)
-        if unchanged_since is not None or reads != ():
+        if unchanged_since is not ... or reads != ():
             return await self._send_if([message], None, unchanged_since, reads, ephemeral=ephemeral)
         if self._route is not None and (other := self._route(message)) is not self:
             return await other.send(message, ephemeral=ephemeral)
@@ -245,7 +245,7 @@ class Producer:
         return result
 
     async def delete(
-        self, key: Text, *, unchanged_since: Since | None = None, reads: Reads = ()
+        self, key: Text, *, unchanged_since: Since | EllipsisType = ..., reads: Reads = ()
     ) -> Position:
         """Send a tombstone, which deletes a key in a compacted channel. It works like ``send``."""
         return await self.send(Message.tombstone(key), unchanged_since=unchanged_since, reads=reads)
@@ -255,7 +255,7 @@ class Producer:
         messages: Iterable[Payload | Message],
         *,
         ephemeral: bool = False,
-        unchanged_since: Since | None = None,
+        unchanged_since: Since | EllipsisType = ...,
         reads: Reads = (),
     ) -> list[Position]:
         """Send messages atomically, and return their consecutive positions once they are durable.
@@ -266,7 +266,7 @@ class Producer:
         may have several keys of one partition, and 10,000 messages and reads together.
         """
         batch = as_items(messages)
-        if unchanged_since is not None or reads != ():
+        if unchanged_since is not ... or reads != ():
             written: list[Position]
             written = await self._send_if(
                 batch, len(batch), unchanged_since, reads, ephemeral=ephemeral
@@ -289,7 +289,7 @@ class Producer:
         key: Text | None = None,
         properties: PropertyInput | None = None,
         type: str | None = None,
-        unchanged_since: Since | None = None,
+        unchanged_since: Since | EllipsisType = ...,
         reads: Reads = (),
     ) -> asyncio.Future[Position]:
         """Queue one message, and return a future that gives its position once it is durable.
@@ -306,7 +306,7 @@ class Producer:
                 message.
         """
         message = self.message(payload, key, properties, type)
-        if unchanged_since is not None or reads != ():
+        if unchanged_since is not ... or reads != ():
             part, condition = self._conditional([message], unchanged_since, reads)
             return part._submit(message, condition)  # noqa: SLF001  its own class
         if self._route is not None and (other := self._route(message)) is not self:
@@ -428,7 +428,7 @@ class Producer:
     # --- conditions ---
 
     async def _send_if(
-        self, messages: list[Item], count: int | None, since: Since | None, reads: Reads,
+        self, messages: list[Item], count: int | None, since: Since | EllipsisType, reads: Reads,
         *,
         ephemeral: bool,
     ) -> Any:  # noqa: ANN401  as ``_put``  # fmt: skip
@@ -444,7 +444,7 @@ class Producer:
         )
 
     def _conditional(
-        self, messages: list[Item], since: Since | None, reads: Reads
+        self, messages: list[Item], since: Since | EllipsisType, reads: Reads
     ) -> tuple[Producer, Condition]:
         """Return the producer and the condition for a call. Raises: InvalidRequest, Conflict."""
         settings = self._env.settings
