@@ -72,6 +72,13 @@ def test_a_subclass_keeps_its_own_fields_in_copies_and_pickles():
         assert (dataclasses.astuple(found), found.origin) == ((*FIELDS, "mine"), None)
 
 
+def test_the_stored_string_of_a_boundary_stays_one():
+    text = "p1.mM0E0gbT__ma6Ndnf_3NBLAHKgPPAAZkLlPzcAA5zHdl"
+    assert PLACED.after().to_string() == text
+    found = Position.from_string(text)
+    assert (found, found.tick, found.is_boundary) == (PLACED.after(), PLACED.tick, True)
+
+
 def test_a_stored_string_stays_valid_and_any_damage_is_refused():
     text = "p1.mM0E0gXPAAZlFyiYgADNBLAHKgPPAAZkLlPzcADnSdSi"
     assert PLACED.to_string() == text

@@ -1,7 +1,8 @@
 """The short string of a position. Users store it, so it is a stored format.
 
 It is ``p1.`` and then, in URL-safe Base64 without padding, a msgpack array of integers followed by
-its CRC-32 in four bytes.
+its CRC-32 in four bytes. The integers are the position's five fields, and then the three of its
+origin if that is known. A position between messages, such as a read point, has -3 minus its tick.
 """
 
 from __future__ import annotations
