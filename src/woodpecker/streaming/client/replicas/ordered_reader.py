@@ -133,8 +133,11 @@ class _Partition:
                 self.heard_tick = max(self.heard_tick, rank(count, batch[-1].tick))
             elif delivery.signal is not None:
                 self.heard_tick = max(self.heard_tick, rank(count, delivery.signal.tick))
-            size_bytes += delivery.cost_bytes + delivery.lent_bytes
+            size_bytes += delivery.cost_bytes
             self.end = delivery.position
+            if delivery.lent_bytes:
+                # With later messages in its list, it would wait for the batches of other partitions.
+                break
         if (first := self.deliveries.consumer.first_blocked) is not None:
             count = count_at(self.deliveries.consumer.cuts, first.position.seq)
             self.heard_tick = max(self.heard_tick, rank(count, first.tick) - 1)
