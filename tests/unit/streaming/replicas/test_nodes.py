@@ -87,6 +87,27 @@ async def test_by_default_a_state_is_saved_an_hour_after_it_has_changed_and_only
         assert replica._timer is None
 
 
+@pytest.mark.parametrize("how", ["time", "call"])
+@on_virtual_time
+async def test_a_node_that_is_stuck_in_apply_does_not_keep_the_others_from_saving(how):
+    options = {"snapshot_every_s": 5} if how == "time" else {}
+    async with database() as db, (state := Pausing()).of(db.rows, **options) as stuck:
+        await write_round(db, "a", stuck)
+        state.running.clear()
+        await write_round(db, "b")
+        saving = asyncio.ensure_future(stuck.snapshot() if how == "call" else asyncio.sleep(0))
+        await asyncio.sleep(6)
+        try:
+            async with asyncio.timeout(LEASE_S):
+                await with_snapshots(db, "c")
+                if how == "time":
+                    await stuck.close()
+        finally:
+            state.running.set()
+            await saving
+        assert (state.saves, await recovered(db)) == (0, "a0 a1 b0 b1 c0 c1")
+
+
 @on_virtual_time
 async def test_applying_goes_on_during_an_upload(monkeypatch):
     upload = Draft.upload

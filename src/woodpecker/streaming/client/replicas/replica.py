@@ -26,7 +26,7 @@ from woodpecker.streaming.client.replicas.options import ReplicaOptions
 from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader
 from woodpecker.streaming.client.replicas.progress import Places, ReplicaProgress
 from woodpecker.streaming.client.replicas.reports import Reporter, node_name
-from woodpecker.streaming.client.replicas.saving import Saver
+from woodpecker.streaming.client.replicas.saving import BUSY_STATE_S, Saver
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.streaming.client.replicas.starting import Starter
 from woodpecker.streaming.client.replicas.transacting import Decide, State, Transactor
@@ -534,13 +534,24 @@ class _Parts:
         replica, functions = self._replica, self._replica._functions
         function = functions.checkpoint or functions.save
         assert function is not None
-        async with replica._state_lock:
+        try:
+            async with asyncio.timeout(BUSY_STATE_S):
+                await replica._state_lock.acquire()
+        except TimeoutError:
+            return None
+        try:
             replica._check_whole()
             places, count = replica._progress.places(), replica._progress.count
             if not covers(places, newest):
                 return None
             await draft.fill(functions.use_file, function)
+        finally:
+            replica._state_lock.release()
         return places, count
+
+    async def rest(self) -> None:
+        async with self._replica._state_lock:
+            pass
 
     async def reach(self, places: Places) -> None:
         ends = self._replica._progress.positions_of(places)

@@ -19,6 +19,7 @@ from woodpecker.streaming.requests.replicas import BUSY, GRANTED, LEASE_MS, LIST
 
 SAVE_TRIES = 8
 ASK_AGAIN_MS = 2_000.0  # while another node saves, or this one is behind that node's snapshot
+BUSY_STATE_S = 10.0  # a node that is stuck in ``apply`` must not keep the lease from the others
 OTHER_SAVE_MS = 3_600_000.0  # how long a call waits for another node's save
 FIRST_RETRY_MS = 60_000.0  # after a failure. It doubles, up to ``snapshot_every_s``.
 
@@ -90,7 +91,13 @@ class Saved(Protocol):
     """What ``Saver`` needs of a replica."""
 
     async def fill(self, draft: Draft, newest: Places) -> tuple[Places, int] | None:
-        """Save the state, and return its places and count. None: it is behind ``newest``."""
+        """Save the state, and return its places and count.
+
+        It returns None if the state is behind ``newest``, or stays busy for ``BUSY_STATE_S``.
+        """
+
+    async def rest(self) -> None:
+        """Wait until none of the user's functions runs."""
 
     async def reach(self, places: Places) -> None:
         """Wait until the state is at or beyond these places."""
@@ -135,6 +142,12 @@ class Saver:
         for _ in range(SAVE_TRIES):
             if schedule.due_ms(self._progress.count, by_time=True) > runtime.monotonic_ms():
                 return True
+            try:
+                # ``close`` waits for an automatic snapshot.
+                async with asyncio.timeout(BUSY_STATE_S):
+                    await self._state.rest()
+            except TimeoutError:
+                break
             begun = await self._begin(self._progress.applied_places())
             if begun.outcome == GRANTED:
                 if await self._save(begun) is not None:
@@ -149,6 +162,7 @@ class Saver:
         """Return a listed snapshot that has all that the state had when the call began."""
         needed = self._progress.applied_places()
         for _ in range(SAVE_TRIES):
+            await self._state.rest()
             begun = await self._wait_for_turn(lambda: self._begin(needed))
             if begun.outcome == GRANTED:
                 if (head := await self._save(begun)) is not None:
@@ -211,7 +225,7 @@ class Saver:
             ) from None
 
     async def _save(self, lease: SaveBegun) -> SnapshotHead | None:
-        """Return the listed snapshot, or None if another node's was listed first."""
+        """Return the listed snapshot, or None if this attempt has to give way."""
         snapshots, clock = self._snapshots, self._runtime.monotonic_ms
         try:
             async with snapshots.transfer.draft(self._form) as draft:
