@@ -8,12 +8,13 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 from tests.unit.streaming.replicas.kit import Pausing, Rows, database, served
-from tests.unit.streaming.replicas.test_key_order import moving
+from tests.unit.streaming.replicas.test_key_order import moving, put
 from tests.unit.streaming.test_growth_producers import deaf_handle
 from tests.unit.tools.backup.kit import Address, back_up, restored
 
 import woodpecker as wp
 from woodpecker.streaming.client.write import conditions
+from woodpecker.streaming.coordinator import changing
 from woodpecker.streaming.core.bookmarks import bookmark_of
 from woodpecker.streaming.core.values import position_in
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
@@ -394,3 +395,63 @@ async def test_a_missing_version_does_not_turn_the_check_off(partitions):
             with pytest.raises(wp.InvalidRequest, match="omit the argument"):
                 await call()
         assert await stored(db.rows) == []
+
+
+class Bookmarking(Pausing):
+    """Collects the bookmarks of the states that lack the message "old"."""
+
+    def __init__(self):
+        super().__init__()
+        self.outdated = []
+
+    async def apply(self, messages):
+        await super().apply(messages)
+        if "old" not in self.seen:
+            self.outdated.append(messages.bookmark)
+        await asyncio.sleep(0.5)
+
+    async def check(self, channel, key):
+        assert self.outdated
+        async with channel.producer() as producer:
+            for since in self.outdated:
+                await cause_of(producer.send(b"lost update", key=key, unchanged_since=since))
+
+
+@on_virtual_time
+async def test_a_list_beyond_a_cut_does_not_overtake_other_keys_before_the_cuts():
+    key, state = moving((2, 3), (1, 0)), Bookmarking()
+    async with database(1) as db:
+        grown = await db.client.alter_channel("rows", partitions=2)
+        async with grown.replica(state.apply) as replica:
+            state.running.clear()
+            await put(grown.partition(0), b"other", "first")
+            await asyncio.sleep(1)
+            await put(grown, key, "old")
+            grown = await db.client.alter_channel("rows", partitions=3)
+            for number in range(3):
+                await put(grown.partition(number), b"other%d" % number, "new")
+            await asyncio.sleep(1)
+            state.running.set()
+            await replica.catch_up()
+        await state.check(grown, key)
+
+
+@on_virtual_time
+async def test_a_replica_waits_at_a_cut_while_other_partitions_lack_theirs(monkeypatch):
+    key, state, cut_all = moving((2, 3), (1, 0)), Bookmarking(), changing.cut_all
+
+    async def cut_slowly(owners, partitions):
+        await cut_all(owners, [partitions[0]] * len(partitions))
+        # Like a Kafka producer, this one does not say by which number it divides keys.
+        await put(db.rows.partition(0), b"other", "new")
+        await asyncio.sleep(1)
+        await put(db.rows, key, "old")
+        await cut_all(owners, partitions)
+
+    monkeypatch.setattr(changing, "cut_all", cut_slowly)
+    async with database(2) as db, db.rows.replica(state.apply) as replica:
+        await replica.wait_for(await put(db.rows.partition(0), b"other", "first"))
+        grown = await db.client.alter_channel("rows", partitions=3)
+        await replica.catch_up()
+        await state.check(grown, key)
+        assert state.seen == ["first", "old", "new"]

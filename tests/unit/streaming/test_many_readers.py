@@ -127,6 +127,20 @@ def test_partitions_that_wait_leave_the_members_memory_to_the_others(
     run_cluster(scenario, members=1, timeout_s=60, credit_bytes=CREDIT, budget_bytes=2 << 20)
 
 
+def test_a_merge_holds_few_batches_although_each_list_ends_with_a_late_message(meter):
+    async def scenario(cluster):
+        await cluster.client.create_channel("rows", partitions=PARTITIONS - 1)
+        channel = await cluster.client.alter_channel("rows", partitions=PARTITIONS)
+        count = await write_large(channel)
+        for number in range(PARTITIONS):
+            async with channel.partition(number).producer() as producer:
+                await producer.send(b"late")
+        await meter.read("replica", channel, count + PARTITIONS)
+        assert meter.peak <= BOUND
+
+    run_cluster(scenario, members=1, credit_bytes=CREDIT)
+
+
 def test_partitions_that_wait_for_acknowledgements_leave_the_others_their_turns(meter):
     async def scenario(cluster):
         channel = await cluster.client.create_channel("rows", partitions=joins.TURNS + 2)

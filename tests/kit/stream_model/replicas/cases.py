@@ -57,7 +57,13 @@ STRADDLING = (_FIRST, Write(0, key=A), Write(2, key=A), _SECOND, Write(1, key=B)
 CHAINED = (Write(2, key=A), *copies(1, 1, 2), *copies(2, 0, 1), Write(0, key=A))
 SKIPPED = (Write(0), *copies(1, 0, 1, without=1), Write(1), Write(0))
 CROSSED = (*copies(1, 0, 1, without=1), *copies(2, 0, 1), Write(1))
-_GROWS_AT = {MOVING: 2, GROWING: 4, STRADDLING: 1, CHAINED: 0}
+# A writer that states no number of partitions goes on while only partition 0 has its cut.
+HALF_CUT = (
+    Write(1, key=A), Write(0, key=B), Write(1, key=A), Write(2, key=B), Write(0, key=B),
+    Write(1, key=A),
+)  # fmt: skip
+_GROWS_AT = {MOVING: 2, GROWING: 4, STRADDLING: 1, CHAINED: 0, HALF_CUT: 3}
+CUTS: dict[str, Any] = {"cuts_at": (1, 3, 3)}
 
 
 def _by_sum(head: SnapshotHead, newest: SnapshotHead | None) -> str:
@@ -121,6 +127,10 @@ def _by_keys_alone(one: Front, other: Front) -> bool:
     return one.keys is None or other.keys is None or replica_order.commute(one, other)
 
 
+def _across_cuts(one: Front, other: Front) -> bool:
+    return replica_order.commute(one, other._replace(first=one.last or 0))
+
+
 def _commuting(commute: Callable[[Front, Front], bool]) -> dict[str, Any]:
     return {"next_in_order": partial(replica_order.next_in_order, commute=commute)}
 
@@ -155,6 +165,8 @@ _WORLDS = (
     _saving("a listed snapshot is ahead of a restored channel", **RESTORED),
     _ordering("a channel grows between barriers", GROWING),
     _ordering("keys move between all partitions", MOVING),
+    _ordering("cuts announce that keys move", MOVING, cuts_at=(2, 2, 2)),
+    _ordering("the partitions get their cuts one after another", HALF_CUT, **CUTS),
     _ordering("a moved key is written during a barrier", STRADDLING),
     _ordering("barriers go to some of the partitions", CHAINED),
     _ordering("the copy of a barrier is skipped", SKIPPED, lacks_copy=True),
@@ -206,6 +218,10 @@ _MUTANTS = (
         "a message is applied without a look for added partitions", MOVING, confirms_messages=False
     ),
     _ordering("a barrier is applied without that look", STRADDLING, confirms_barriers=False),
+    _ordering("a cut is expected of a growth that leaves none", MOVING, always_expects_cuts=True),
+    _ordering("a replica reads on during a growth", HALF_CUT, **CUTS, waits_at_cut=False),
+    _ordering("an idle partition passes its cut alone", HALF_CUT, **CUTS, may_pass=lambda *_: True),
+    _ordering("lists commute across a cut", HALF_CUT, **CUTS, **_commuting(_across_cuts)),
     _ordering("a pending barrier counts as incomplete", GROWING, waits_for_finish=False),
     _ordering("a skipped copy is awaited", SKIPPED, lacks_copy=True, passed_without=lambda *_: []),
     _ordering("barriers wait for each other", CROSSED, lacks_copy=True, deadlocked=lambda _: []),

@@ -1,4 +1,4 @@
-"""A replica that applies partitions with barriers while they are written [C853-C855, C881].
+"""A replica that applies partitions with barriers while they are written [C853-C855, C881, C1238].
 
 The last partition is an added one, and a write's tick is its number in ``writes``.
 The replica may restart at any moment from a snapshot, which
@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from tests.kit.model.checker import Model
 
+from woodpecker.streaming.core.channels import growth
 from woodpecker.streaming.core.read import replica_order as rules
 from woodpecker.streaming.core.read.replica_order import Barrier, Front
 from woodpecker.streaming.core.values import Position
@@ -44,6 +45,7 @@ class State(NamedTuple):
     Attributes:
         heard: for each partition, the tick below which all its writes have arrived.
         confirmed: the tick at which the coordinator last said that nothing was added.
+        beyond: the partitions whose positions have passed their cuts without a message.
     """
 
     written: int = 0
@@ -55,18 +57,24 @@ class State(NamedTuple):
     merges: bool = False
     finished: tuple[Barrier, Seqs] | None = None
     has_failed: bool = False
+    beyond: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OrderingModel(Model[State]):
     """``writes`` happen in their order, and the partition is added after ``grows_at`` of them.
 
+    Each partition is cut after ``cuts_at`` of them. Without cuts, the growth is that of an old level.
     A mutant replaces a rule, or a step of the driver.
     """
 
     writes: tuple[Write, ...]
     grows_at: int | None = None
+    cuts_at: Seqs = ()
     lacks_copy: bool = False
+    always_expects_cuts: bool = False
+    waits_at_cut: bool = True
+    may_pass: Callable[[int, int, int], bool] = growth.may_hand_out
     passes_all_copies: bool = True
     confirms_messages: bool = True
     confirms_barriers: bool = True
@@ -90,6 +98,9 @@ class OrderingModel(Model[State]):
                 return "the state is on both sides of a barrier"
         if any(new in passed and old not in passed for old, new in _pairs_in_order(self.writes)):
             return "a key's new value comes before its old one"
+        later = {tick for tick in range(len(self.writes)) if self._is_beyond_cut(tick)}
+        if (state.beyond or passed & later) and len(passed | later) < len(self.writes):
+            return "a bookmark beyond a cut lacks a write from before the growth"
         return None
 
     def is_done(self, state: State) -> bool:
@@ -101,7 +112,9 @@ class OrderingModel(Model[State]):
             return
         if state.written < len(self.writes):
             yield "a write", state._replace(written=state.written + 1)
-        yield "the replica restarts", State(state.written, state.places, applied=state.applied)
+        saved = State(state.written, state.places, applied=state.applied, beyond=state.beyond)
+        yield "the replica restarts", saved
+        yield from self._pass_cuts(state)
         ends = self._ends(state.written)
         stopped = {number: self._barrier_at(state, number) for number in state.stopped}
         yield from self._merge(state, stopped) if state.merges else self._take_turns(state, stopped)
@@ -125,6 +138,10 @@ class OrderingModel(Model[State]):
             for tick in self._ticks(number)[state.places[number] :][:1]:
                 write = self.writes[tick]
                 waits = self.confirms_barriers if write.barrier else self.confirms_messages
+                if self._is_beyond_cut(tick) and self.waits_at_cut:
+                    continue
+                if self.cuts_at or self.always_expects_cuts:
+                    waits = bool(self._count_at(number, state.written))
                 known = state.confirmed if waits and self.grows_at is not None else state.written
                 if number not in stopped and tick < known:
                     yield from self._read(state, number, stopped)
@@ -135,21 +152,45 @@ class OrderingModel(Model[State]):
             ticks = self._ticks(number)[state.places[number] :]
             ticks = waiting[number] = [one for one in ticks if one < state.heard[number]]
             if not ticks:
-                fronts[number] = Front(state.heard[number])
+                fronts[number] = Front(self._rank(number, state.heard[number]))
                 heard = (*state.heard[:number], state.written, *state.heard[number + 1 :])
                 yield f"partition {number} is heard", state._replace(heard=heard)
                 continue
             writes = [self.writes[one] for one in ticks]
             keys = {one.key for one in writes}
-            fronts[number] = Front(ticks[0], ticks[-1], None if None in keys else keys)
-        if (turn := self.next_in_order(fronts)) is not None:
+            first, last = (self._rank(number, tick) for tick in (ticks[0], ticks[-1]))
+            fronts[number] = Front(first, last, None if None in keys else keys)
+        turn = self.next_in_order(fronts)
+        # A replica does this if the partition that it waits for has no room for a large batch.
+        if turn is None and len(fronts) > 1:
+            turn = rules.strictly_next(fronts)
+        if turn is not None:
             number, below = turn
-            ticks = [one for one in waiting[number] if one < below]
+            ticks = [one for one in waiting[number] if self._rank(number, one) < below]
             count = len([*takewhile(lambda one: self.writes[one].barrier is None, ticks)])
             if count:
                 yield f"partition {number} applies a list", _moved(state, {number}, count)
             else:
                 yield from self._read(state, number, stopped)
+
+    def _pass_cuts(self, state: State) -> Iterator[tuple[str, State]]:
+        counts = [
+            self._count_at(at, min([state.written, *self._ticks(at)[state.places[at] :]]))
+            for at in range(COUNT if state.merges else ADDED)
+        ]
+        for number, count in enumerate(counts):
+            if count and self.may_pass(count, min(counts), len(counts)):
+                after = state._replace(beyond=state.beyond | {number})
+                yield f"the position in partition {number} passes its cut", after
+
+    def _count_at(self, number: int, tick: int) -> int:
+        return COUNT if self.cuts_at and tick >= self.cuts_at[number] else 0
+
+    def _is_beyond_cut(self, tick: int) -> bool:
+        return bool(self._count_at(self.writes[tick].partition, tick))
+
+    def _rank(self, number: int, tick: int) -> int:
+        return rules.rank(self._count_at(number, tick), tick)
 
     def _ticks(self, number: int) -> list[int]:
         return [tick for tick, one in enumerate(self.writes) if one.partition == number]

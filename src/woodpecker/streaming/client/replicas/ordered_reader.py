@@ -19,7 +19,7 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.messages import Message, tell_partition
 from woodpecker.streaming.client.read.bounds import start_at, stop_at
-from woodpecker.streaming.client.read.consumer import Asked, Delivery
+from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import Turns
@@ -333,7 +333,7 @@ class OrderedReader:
             if self._asking is None or self._asking.done():
                 self._asking = self._env.runtime.spawn(self._confirm(), "look for added partitions")
             return None
-        if self._merges and part.messages:
+        if part.messages and (self._merges or self._awaits_growth(part)):
             part.deliveries.step_aside()
             return None
         return self._step(number, len(part.messages))
@@ -362,6 +362,11 @@ class OrderedReader:
         self._turns.wakeup.wake()
 
     # --- added partitions ---
+
+    def _awaits_growth(self, part: _Partition) -> bool:
+        """Whether messages lie beyond a cut for partitions that are not published yet [C963]."""
+        count = count_at(part.deliveries.consumer.cuts, part.messages[-1].position.seq)
+        return self._layout.is_whole and count > len(self._parts)
 
     def _reached(self, number: int) -> Position:
         """Return the position below which all is applied, even if it is held back."""
@@ -456,7 +461,13 @@ class OrderedReader:
             self._fronts.put(number, part.front if counts else None)
 
     def _take_in_order(self) -> Step | None:
-        if not self._merges or (turn := self._fronts.next_in_order()) is None:
+        if not self._merges:
+            return None
+        turn = self._fronts.next_in_order()
+        # To wait for a whole list could take a large batch of every partition into memory [C1220].
+        if turn is None and self._blocked_awaited() is not None:
+            turn = self._fronts.strictly_next()
+        if turn is None:
             return None
         number, below_tick = turn
         if (part := self._parts[number]).is_unconfirmed:
@@ -464,14 +475,19 @@ class OrderedReader:
         self._turns.wake(number)
         return self._step(number, part.count_below(below_tick))
 
+    def _blocked_awaited(self) -> Consumer | None:
+        """Return the consumer that the merge waits for, if it has no room for a large batch."""
+        if (number := self._fronts.awaited) is None:
+            return None
+        consumer = self._parts[number].deliveries.consumer
+        return None if consumer.blocked_part is None else consumer
+
     def _join_awaited(self) -> bool:
         """Let a large batch arrive if it is the next in the merge, and return whether one is [C1220]."""
-        if (number := self._fronts.awaited) is None:
+        if (consumer := self._blocked_awaited()) is None or self._fronts.strictly_next():
             return False
-        consumer = self._parts[number].deliveries.consumer
-        if consumer.blocked_part is not None:
-            self._joins.insist(consumer)
-        return consumer.blocked_part is not None
+        self._joins.insist(consumer)
+        return True
 
     def _hurry(self) -> None:
         """Ask for tick signals while the merge waits, because they come only five times a second."""

@@ -7,7 +7,8 @@
 - [C855] Adding partitions moves keys, and writers learn of it one after another, or never. So in a
   channel that has grown, batches go in the order of their ticks, and then of their partitions'
   numbers, and all that lies before the cuts of a growth goes first [C963]. A stopped partition does not count. This order depends only on what is stored, so it is
-  the same in every replica. Only messages with different keys may overtake each other.
+  the same in every replica. Only messages with different keys may overtake each other, and never
+  across a cut [C1238].
 - A partition that waits is not read, so its credit bounds what piles up for it.
 - [C881] A message is applied only after the coordinator was asked for added partitions, by a request
   that was sent after it had been written. That is needless once the coordinator has said that every
@@ -157,6 +158,9 @@ class Front(NamedTuple):
 
 def commute(first: Front, other: Front) -> bool:
     """Whether the waiting messages of two partitions may be applied in any order."""
+    # A bookmark beyond a cut stands for all keys before the cuts, also of other partitions [C1238].
+    if (first.last or 0) >> TICK_BITS > other.first >> TICK_BITS:
+        return False
     return first.keys is not None and other.keys is not None and first.keys.isdisjoint(other.keys)
 
 
@@ -177,8 +181,13 @@ def next_in_order(
     # Keys rarely meet in two partitions, and a strict merge would leave only tiny lists.
     if all(commute(fronts[number], front) for front in earlier):
         return number, last + 1
+    return strictly_next(fronts)
+
+
+def strictly_next(fronts: Mapping[int, Front]) -> tuple[int, int] | None:
+    """Do the same for the waiting messages that precede all others, among two or more partitions."""
     (_, number), (tick, other), *_ = sorted((front.first, at) for at, front in fronts.items())
-    return number, tick + (number < other)
+    return None if fronts[number].last is None else (number, tick + (number < other))
 
 
 class Fronts:
@@ -227,6 +236,13 @@ class Fronts:
         else:
             deciding = [end, *self._firsts[: bisect_left(self._firsts, end)]]
         return next_in_order({number: self._fronts[number] for _, number in deciding})
+
+    def strictly_next(self) -> tuple[int, int] | None:
+        """Apply ``strictly_next`` to the only fronts that can change its result."""
+        deciding = {
+            number: self._fronts[number] for _, number in self._firsts[:2] + self._silent[:1]
+        }
+        return strictly_next(deciding) if len(deciding) > 1 else None
 
     def _entries(self, front: Front) -> list[tuple[list[tuple[int, int]], int]]:
         if front.last is None:
