@@ -15,6 +15,7 @@ from tests.unit.tools.backup.kit import Address, back_up, restored
 import woodpecker as wp
 from woodpecker.streaming.client.write import conditions
 from woodpecker.streaming.coordinator import changing
+from woodpecker.streaming.coordinator.broadcast_appends import BroadcastAppends
 from woodpecker.streaming.core.bookmarks import bookmark_of
 from woodpecker.streaming.core.values import position_in
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
@@ -455,3 +456,33 @@ async def test_a_replica_waits_at_a_cut_while_other_partitions_lack_theirs(monke
         await replica.catch_up()
         await state.check(grown, key)
         assert state.seen == ["first", "old", "new"]
+
+
+@on_virtual_time
+async def test_a_barrier_on_both_sides_of_the_cuts_gives_no_valid_bookmark(monkeypatch):
+    key, state, has_grown = moving((2, 3), (1, 0)), Bookmarking(), asyncio.Event()
+    send = BroadcastAppends._send
+
+    async def send_late_to_first(appends, channel, *others):
+        if channel == "rows":
+            await has_grown.wait()
+        return await send(appends, channel, *others)
+
+    monkeypatch.setattr(BroadcastAppends, "_send", send_late_to_first)
+    async with database(2) as db, db.rows.replica(state.apply) as replica:
+        barrier = asyncio.ensure_future(db.client.broadcast(["rows"], b"barrier", barrier=True))
+        await asyncio.sleep(1)
+        for text in ("older", "old"):
+            await put(db.rows, key, text)
+        grown = await db.client.alter_channel("rows", partitions=3)
+        has_grown.set()
+        await barrier
+        await replica.catch_up()
+        await state.check(grown, key)
+
+        resumed = Rows()
+        async with grown.replica(resumed.apply, resume=state.outdated[0]) as other:
+            assert resumed.seen == ["older", "old"]
+            async with grown.producer() as producer:
+                await producer.send(b"new", key=key, unchanged_since=replica.bookmark)
+                await producer.send(b"new", key=b"other", unchanged_since=other.bookmark)

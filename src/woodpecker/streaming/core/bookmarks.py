@@ -3,7 +3,8 @@
 It is ``b1.`` and then, in URL-safe Base64 without padding, a raw DEFLATE stream followed by its
 CRC-32 in four bytes. The stream holds a msgpack array: the number of messages, and ten columns with
 a row for each partition. Each row is stored as its difference from the one before, because
-partitions are alike. A reader ignores further columns.
+partitions are alike. An eleventh column, if it has a 1, says that the bookmark is astride a growth.
+A reader ignores further columns.
 
 [C1180] A bookmark lies between messages. It stands for all messages below its positions, and for
 none of a partition that it does not name.
@@ -38,15 +39,22 @@ class Bookmark(NamedTuple):
         positions: in the order of their partitions' numbers. Each has its origin.
         tombstones: for each position, the seq and index below which the state needs none [C883].
         messages: how many messages were applied to the state.
+        is_astride: a position lies beyond a cut, although the state may lack messages before the
+            cuts. It then proves no condition [C1238].
     """
 
     positions: list[Position]
     tombstones: list[tuple[int, int]]
     messages: int
+    is_astride: bool = False
 
 
 def bookmark_of(
-    positions: Iterable[Position], tombstones: Sequence[tuple[int, int]] = (), messages: int = 0
+    positions: Iterable[Position],
+    tombstones: Sequence[tuple[int, int]] = (),
+    messages: int = 0,
+    *,
+    is_astride: bool = False,
 ) -> str:
     """Return the bookmark for positions of different partitions.
 
@@ -59,6 +67,7 @@ def bookmark_of(
             origin.number, origin.vcid, origin.created_tick,
             at.seq, at.index, at.tick, at.seq - at.low, at.term,
             *(tombstones[row] if row < len(tombstones) else (0, 0)),
+            *([1] if is_astride else ()),
         ))  # fmt: skip
     columns = [
         [int(value - before) for before, value in pairwise((0, *column))]
@@ -99,7 +108,8 @@ def _decode(text: str) -> Bookmark:
         raise ValueError(text)
     unpacked = zlib.decompressobj(_RAW_DEFLATE).decompress(packed, MAX_UNPACKED_BYTES)
     messages, columns = _STORED.decode(unpacked)
-    found, last = Bookmark([], [], messages), -1
+    is_astride = len(columns) > _COLUMNS and columns[_COLUMNS][:1] == [1]
+    found, last = Bookmark([], [], messages, is_astride), -1
     for row in zip(*map(accumulate, columns[:_COLUMNS]), strict=True):
         number, vcid, created, seq, index, tick, span, term, *end = row
         counts = vcid, created, seq, index, tick + 1, seq - span + 1, term, messages, *end

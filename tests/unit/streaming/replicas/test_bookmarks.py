@@ -29,6 +29,10 @@ PLACES = [
 STORED = (
     "b1.m-Q7axID4yQtxknnGdhS9II_FzC8mXSW5dLF33qTWH9DBENqjjhc_v9z9sXVzdb7JylduD-J_eckzu-TGP8DAJ2iww8"
 )
+STORED_ASTRIDE = (
+    "b1.m-Q7exID4yQtxknnGdhS9II_FzC8mXSW5dLF33qTWH9DBENqjjhc_v9z9sXVzdb7JylduD-J_eckzu-TGP9PYmQAAPGP"
+    "xdo"
+)
 
 
 def whole(positions):
@@ -38,7 +42,8 @@ def whole(positions):
 def test_a_stored_bookmark_stays_valid_and_any_damage_is_refused():
     for text in (STORED, f"\ufeff{STORED}\r\n", bookmark_of(PLACES[::-1], [(0, 0), (9, 1)], 77)):
         found = read_bookmark(text)
-        assert (whole(found.positions), *found[1:]) == (whole(PLACES), [(9, 1), (0, 0)], 77)
+        assert (whole(found.positions), *found[1:]) == (whole(PLACES), [(9, 1), (0, 0)], 77, False)
+    assert read_bookmark(STORED_ASTRIDE) == read_bookmark(STORED)._replace(is_astride=True)
     places = range(len(STORED))
     damaged = [STORED[:at] + STORED[at + 1 :] for at in places] + [STORED[:at] for at in places]
     damaged += [STORED[:at] + "_" + STORED[at + 1 :] for at in places if STORED[at] != "_"]

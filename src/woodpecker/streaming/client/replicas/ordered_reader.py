@@ -46,10 +46,15 @@ _log = logging.getLogger("woodpecker.replica")
 
 
 class Step(NamedTuple):
-    """Messages to apply at once, and the positions that some partitions have afterwards."""
+    """Messages to apply at once, and the positions that some partitions have afterwards.
+
+    Attributes:
+        is_astride: a position then lies beyond a cut that another partition has not reached [C1238].
+    """
 
     messages: list[Message]
     moves: dict[int, Position]
+    is_astride: bool = False
 
 
 def open_partition(
@@ -231,6 +236,8 @@ class OrderedReader:
         self._merges = replica_order.has_grown(layout.first.first_partitions, created_ticks)
         self._parts: list[_Partition] = []
         self._passed_count = 0  # all partitions have reached their cuts for this number
+        self._furthest_count = 0  # some position lies beyond a cut for this number
+        self.is_astride = False  # as in the last step that was applied
         # The positions that wait for the other partitions to reach a cut, before and after the step.
         self._held: dict[int, Position] = {}
         self._held_next: dict[int, Position] = {}
@@ -252,7 +259,12 @@ class OrderedReader:
         Raises: what has ended a partition; Corrupt [C854].
         """
         step = await self._next()
-        return self._before_open_cuts(step) if step and self._layout.is_whole else step
+        if step is None or not self._layout.is_whole:
+            return step
+        allowed = self._before_open_cuts(step)
+        for number, position in allowed.moves.items():
+            self._note_cuts_before(number, position)
+        return allowed._replace(is_astride=True) if self._lags_behind_cut(step.moves) else allowed
 
     async def _next(self) -> Step | None:
         ready = self._turns.ready
@@ -284,7 +296,7 @@ class OrderedReader:
         """Note that a step has been applied."""
         for number, position in step.moves.items():
             self.positions[number] = max(self.positions[number], position)
-        self._held = self._held_next
+        self._held, self.is_astride = self._held_next, step.is_astride
 
     def has_reached(self, number: int, point: Position) -> bool:
         """Whether all below a point is applied. If not, ask the leader to report its progress."""
@@ -317,6 +329,9 @@ class OrderedReader:
             return None
         if part.end is None and not part.is_cut:
             part.fill(merges=self._merges)
+            # The state that it began with may be astride, which only the leaders' cuts can tell.
+            if self._merges and self._note_cuts_before(number, self.positions[number]):
+                self.is_astride = True
             tell_partition(part.messages, number, self._layout.first_number)
             self._note_front(number)
         if part.end is None and part.is_cut:
@@ -387,19 +402,29 @@ class OrderedReader:
     def _may_pass(self, number: int, position: Position) -> bool:
         count = count_at(self._parts[number].deliveries.consumer.cuts, position.seq)
         if count > self._passed_count and may_hand_out(
-            count, self._least_count_beside(number, count), len(self._parts)
+            count, self._least_count(count, {number: position}), len(self._parts)
         ):
             self._passed_count = count
         return count <= self._passed_count
 
-    def _least_count_beside(self, own: int, count: int) -> int:
-        """Return the lowest number by which the next messages of the other partitions are divided."""
+    def _least_count(self, count: int, moves: dict[int, Position]) -> int:
+        """Return the lowest number by which the next messages are divided after some moves."""
         for number, part in enumerate(self._parts):
             ahead = part.messages[0].position if part.messages else part.end or NOWHERE
-            seq = max(ahead, self._reached(number)).seq
-            if number != own and (found := count_at(part.deliveries.consumer.cuts, seq)) < count:
+            seq = max(ahead, self._reached(number), moves.get(number, NOWHERE)).seq
+            if (found := count_at(part.deliveries.consumer.cuts, seq)) < count:
                 return found
         return count
+
+    def _note_cuts_before(self, number: int, position: Position) -> bool:
+        """Return whether a position is the first beyond the cuts of a growth."""
+        count = count_at(self._parts[number].deliveries.consumer.cuts, position.seq)
+        before, self._furthest_count = self._furthest_count, max(self._furthest_count, count)
+        return count > before
+
+    def _lags_behind_cut(self, moves: dict[int, Position]) -> bool:
+        count = self._furthest_count
+        return count > self._passed_count and self._least_count(count, moves) < count
 
     def _release(self) -> Step | None:
         for number, position in self._held.items():

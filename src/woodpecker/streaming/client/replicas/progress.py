@@ -67,6 +67,7 @@ class ReplicaProgress:
         self.read_points = partial(SharedQuestions(env.runtime, self._ask_read_points), None)
         self._env = env
         self._lanes = lanes
+        self._was_astride = False  # when the last reader was closed
         self._created_ticks: list[int] = []
         self._tombstones: Sequence[tuple[int, int]] = ()  # as in ``SnapshotPosition``
 
@@ -117,19 +118,26 @@ class ReplicaProgress:
         """Close the reader, and keep its positions."""
         reader, self.reader = self.reader, None
         if reader is not None:
+            self._was_astride = reader.is_astride
             await reader.close()
 
     # --- describing ---
 
+    @property
+    def _is_astride(self) -> bool:
+        return self._was_astride if self.reader is None else self.reader.is_astride
+
     def bookmark(self) -> str:
         """Return that of the state, or "" if there is none yet."""
-        return self.bookmark_after(Step([], {}))() if self.positions else ""
+        return self.bookmark_after(Step([], {}, self._is_astride))() if self.positions else ""
 
     def bookmark_in(self, number: int | None) -> str:
         """Return that of one partition if the state has it, or else that of all."""
         if number is None or number >= len(self.positions):
             return self.bookmark()
-        return bookmark_of([self.positions[number].of(self.origin(number))])
+        return bookmark_of(
+            [self.positions[number].of(self.origin(number))], is_astride=self._is_astride
+        )
 
     def bookmark_after(self, step: Step) -> Callable[[], str]:
         """Return what computes the bookmark of the state after a step, at any later time."""
@@ -138,7 +146,9 @@ class ReplicaProgress:
 
         def compute() -> str:
             ends = (max(old, step.moves.get(at, old)) for at, old in enumerate(before))
-            return bookmark_of(self.with_origins(ends), tombstones, count)
+            return bookmark_of(
+                self.with_origins(ends), tombstones, count, is_astride=step.is_astride
+            )
 
         return compute
 

@@ -89,11 +89,16 @@ def condition_of(
 
 @lru_cache(maxsize=PARSED_BOOKMARKS)
 def _parsed(text: str) -> Mapping[int, Place]:
-    from woodpecker.streaming.core.bookmarks import positions_in  # noqa: PLC0415  commands start faster
+    from woodpecker.streaming.core.bookmarks import read_bookmark  # noqa: PLC0415  commands start faster
 
     if text.lstrip("\ufeff").lstrip().startswith(position_text.PREFIX):
         return _place_after(Position.from_string(text))
-    return dict(chain.from_iterable(_place_of(at, 0).items() for at in positions_in(text)))
+    bookmark = read_bookmark(text)
+    places = dict(chain.from_iterable(_place_of(at, 0).items() for at in bookmark.positions))
+    if bookmark.is_astride:
+        # A leader proves nothing for a place before its cut [C1235].
+        return {number: (0, 0, *place[2:]) for number, place in places.items()}
+    return places
 
 
 def _place_after(known: Position) -> dict[int, Place]:

@@ -17,6 +17,8 @@ from there on. A cut for a higher number also stands for all lower ones that a p
 - [C967] A replica of one partition ends at a cut, unless it accepts growth.
 - [C1238] The position of a replica of the whole channel passes a cut under the same rule as its
   messages, even in an idle partition. So a bookmark beyond a cut covers all that precedes the growth.
+  Only a barrier with copies on both sides of the cuts forces a position past one earlier. Bookmarks
+  then say that they are *astride* the growth, and no condition holds for them.
 """
 
 from __future__ import annotations
