@@ -120,10 +120,10 @@ class Node:
     def checkpoint(self, path):
         self.engine.checkpoint(path)
 
-    def replica(self, channel, **options):
+    def replica(self, channel, resume=None):
         return channel.replica(
             self.apply, name="state", checkpoint=self.checkpoint, restore=self.restore,
-            folder=self.folder / "snapshots", **options,
+            folder=self.folder / "snapshots", resume=resume,
         )  # fmt: skip
 
 

@@ -20,7 +20,7 @@ class _Rows:
         self.rows = []
         self.bookmark, self.loads = None, 0
         self.functions = {"apply": self.apply, "load": self.load, "restore": self.restore}
-        self.functions["name"] = "state"
+        self.functions |= {"name": "state", "resume": None}
 
     def apply(self, messages):
         self.rows += [one.payload.decode() for one in messages]
@@ -103,7 +103,7 @@ class Replicated(Feature):
             channel = await client.open_channel(STOCK)
             async with (
                 channel.replica(**new.functions | {"name": "other"}, seed="state"),
-                channel.replica(**earlier.functions, resume=earlier.bookmark),
+                channel.replica(**earlier.functions | {"resume": earlier.bookmark}),
                 channel.replica(**old.functions, until=bookmark),
             ):
                 self._assert_whole(new)

@@ -81,9 +81,9 @@ class State:
         return found
 
 
-def _opening(state, handle, **options):
+def _opening(state, handle, resume=None, **options):
     functions = {"load": state.load, "restore": state.restore}
-    return handle.replica(state.apply, name=REPLICA, **functions, **options)
+    return handle.replica(state.apply, name=REPLICA, resume=resume, **functions, **options)
 
 
 async def _open(trial, stack, state, handle, **options):

@@ -9,6 +9,7 @@ from woodpecker.log.rules.channel_snapshots import SnapshotPosition
 from woodpecker.streaming.core.replicas.garbage import FolderSweep
 from woodpecker.streaming.core.replicas.records import (
     FILES,
+    KeepOptions,
     KeepPolicy,
     ListedSnapshot,
     ReplicaRecord,
@@ -26,6 +27,7 @@ from woodpecker.streaming.requests.parts import GetPart, PartData, PartStored, P
 _ID, _TOKEN = "a" * 32, "b" * 32
 _REF = asked.ReplicaRef(channel="rows:1", name="search", vcid=5, is_whole=False)
 _KEEP = KeepPolicy(snapshots=3, history_s=600, trims=True)
+_GIVEN = KeepOptions(snapshots=3, history_s=600, trims=True)
 _FOLDER = SnapshotFolder(prefix=f"woodpecker.replicas/{_ID}.4/", log="saved", store="s3://other")
 _POSITIONS = (SnapshotPosition(9, 1, 1_000, 7, 2, 5, 900, (4, 1)), SnapshotPosition(0))
 _OBJECTS = (SnapshotObject(name=f"{7:020}-{_TOKEN}-000000", size=300, digest="c" * 32),)
@@ -71,7 +73,7 @@ _REPORT = asked.ReplicaReport(
 _FAULT = asked.SnapshotFault(number=8, problem="its head is missing", is_damage=True)
 
 SAMPLES: tuple[tuple[Request[Any], object], ...] = (
-    (asked.RegisterReplica(replica=_REF, keep=_KEEP), Done()),
+    (asked.RegisterReplica(replica=_REF, keep=KeepOptions(history_s=0)), Done()),
     (
         asked.BeginLoad(replica=_REF, session="s", skip=[9], until_us=1_001, until=_POSITIONS),
         asked.LoadBegun(head=HEAD, listed=3, faults=[_FAULT]),
@@ -80,7 +82,7 @@ SAMPLES: tuple[tuple[Request[Any], object], ...] = (
     (asked.ReportDamage(**_SAVE, problem="a part is wrong"), Done()),
     (
         asked.BeginSave(
-            replica=_REF, session="s", node="host:1", keep=_KEEP, known=7, applied=_POSITIONS,
+            replica=_REF, session="s", node="host:1", keep=_GIVEN, known=7, applied=_POSITIONS,
             log="saved", log_id=_ID, store="s3://other",
         ),
         asked.SaveBegun(

@@ -84,7 +84,7 @@ class Replica(BaseReplica):
             self._check_can_save()
 
     def __repr__(self) -> str:
-        return f"<Replica {self._name!r} of log {self._log!r}, next seq {self._next_seq}>"
+        return f"<Replica{self._label} of log {self._log!r}, next seq {self._next_seq}>"
 
     @property
     def next_seq(self) -> int:

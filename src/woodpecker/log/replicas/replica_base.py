@@ -169,6 +169,7 @@ class BaseReplica(ABC):
         self._runtime = runtime
         self._subject = subject
         self._name = name_of(name, functions)
+        self._label = "" if name is None else f" {name!r}"  # for messages
         self._functions = functions
         self._moved = asyncio.Event()
         self._state_lock = asyncio.Lock()  # held while one of the user's functions runs

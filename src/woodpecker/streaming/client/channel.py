@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, overload
 
 from woodpecker.base.invalid_option import InvalidOption
@@ -339,13 +340,13 @@ class Channel(ChannelAdmin):
         checkpoint: UseFolder | None = None,
         restore: UseFolder | None = None,
         folder: str | os.PathLike[str] | None = None,
-        resume: str | None = None,
+        resume: str | EllipsisType | None = ...,
         until: Until | None = None,
         seed: str | None = None,
         trim: bool = False,
         snapshot_every: int | None = None,
         snapshot_every_s: float | None = 3_600.0,
-        keep_snapshots: int = 2,
+        keep_snapshots: int | None = None,
         keep_history_s: int | None = None,
         snapshots: Log | None = None,
         load_in_thread: bool = False,
@@ -373,16 +374,19 @@ class Channel(ChannelAdmin):
             folder: A folder of this replica alone, in which it keeps its last snapshot, so that it
                 neither reads nor downloads unchanged data again.
             resume: The ``messages.bookmark`` that your state has stored, or None if it is empty.
-                Nothing is loaded if the channel can continue from there.
+                Nothing is loaded if the channel can continue from there. ``restore`` requires it.
             until: Build the state as it was, and stop there. Give a bookmark, a datetime, a
                 ``Tick``, or a duration such as ``"10m"``.
-            seed: The replica from whose snapshot to start while ``name`` has none.
+            seed: The replica from whose snapshot to start while ``name`` has none, or whose
+                bookmark ``resume`` is.
             trim: Trim the channel to the oldest kept snapshot, but not past any subscription.
             snapshot_every: Save a snapshot in the background after this many messages.
             snapshot_every_s: Also save this long after the last snapshot, if anything has changed.
                 None turns that off.
-            keep_snapshots: How many snapshots to keep, from 1 to 100.
-            keep_history_s: Also keep the snapshots and messages that ``until`` needs to go this far back.
+            keep_snapshots: How many snapshots to keep, from 1 to 100. None leaves the name's
+                value, which is 2 at first.
+            keep_history_s: Also keep the snapshots and messages that ``until`` needs to go this far
+                back. None leaves the name's value, which is 0 at first.
             snapshots: A plain log in which this node stores the snapshots' data itself. By default,
                 it travels through the service.
             load_in_thread: Run ``load`` in a thread, where it can begin during the download.

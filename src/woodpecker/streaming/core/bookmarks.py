@@ -1,10 +1,10 @@
 """A bookmark: one string for a place in all partitions. Users store it, so it is a stored format.
 
 It is ``b1.`` and then, in URL-safe Base64 without padding, a raw DEFLATE stream followed by its
-CRC-32 in four bytes. The stream holds a msgpack array: the number of messages, and ten columns with
-a row for each partition. Each row is stored as its difference from the one before, because
-partitions are alike. An eleventh column, if it has a 1, says that the bookmark is astride a growth.
-A reader ignores further columns.
+CRC-32 in four bytes. The stream holds a msgpack array: the number of messages, ten columns with a
+row for each partition, and the replica's name, which may be empty or missing. Each row is stored as
+its difference from the one before, because partitions are alike. An eleventh column, if it has a 1,
+says that the bookmark is astride a growth. A reader ignores further columns and elements.
 
 [C1180] A bookmark lies between messages. It stands for all messages below its positions, and for
 none of a partition that it does not name.
@@ -20,7 +20,7 @@ from itertools import accumulate, pairwise
 from reprlib import repr as brief
 from typing import NamedTuple
 
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.values import PartitionId, Position, position_in
@@ -29,7 +29,15 @@ PREFIX = "b1."
 MAX_CHARS = MAX_UNPACKED_BYTES = 1 << 20
 _CHECK_BYTES, _COLUMNS = 4, 10
 _RAW_DEFLATE = -zlib.MAX_WBITS
-_STORED = msgpack.Decoder(tuple[int, list[list[int]]])
+
+
+class _Stored(Struct, array_like=True):
+    messages: int
+    columns: list[list[int]]
+    replica: str = ""
+
+
+_STORED = msgpack.Decoder(_Stored)
 
 
 class Bookmark(NamedTuple):
@@ -41,18 +49,21 @@ class Bookmark(NamedTuple):
         messages: how many messages were applied to the state.
         is_astride: a position lies beyond a cut, although the state may lack messages before the
             cuts. It then proves no condition [C1238].
+        replica: the name of the replica that had the state, or "".
     """
 
     positions: list[Position]
     tombstones: list[tuple[int, int]]
     messages: int
     is_astride: bool = False
+    replica: str = ""
 
 
 def bookmark_of(
     positions: Iterable[Position],
     tombstones: Sequence[tuple[int, int]] = (),
     messages: int = 0,
+    replica: str = "",
     *,
     is_astride: bool = False,
 ) -> str:
@@ -73,7 +84,8 @@ def bookmark_of(
         [int(value - before) for before, value in pairwise((0, *column))]
         for column in zip(*sorted(rows), strict=True)
     ]
-    return _text_of(zlib.compress(msgpack.encode((messages, columns)), wbits=_RAW_DEFLATE))
+    stored = msgpack.encode(_Stored(messages, columns, replica))
+    return _text_of(zlib.compress(stored, wbits=_RAW_DEFLATE))
 
 
 def positions_in(text: str) -> list[Position]:
@@ -107,9 +119,10 @@ def _decode(text: str) -> Bookmark:
     if _text_of(packed) != text:
         raise ValueError(text)
     unpacked = zlib.decompressobj(_RAW_DEFLATE).decompress(packed, MAX_UNPACKED_BYTES)
-    messages, columns = _STORED.decode(unpacked)
+    stored = _STORED.decode(unpacked)
+    messages, columns = stored.messages, stored.columns
     is_astride = len(columns) > _COLUMNS and columns[_COLUMNS][:1] == [1]
-    found, last = Bookmark([], [], messages, is_astride), -1
+    found, last = Bookmark([], [], messages, is_astride, stored.replica), -1
     for row in zip(*map(accumulate, columns[:_COLUMNS]), strict=True):
         number, vcid, created, seq, index, tick, span, term, *end = row
         counts = vcid, created, seq, index, tick + 1, seq - span + 1, term, messages, *end

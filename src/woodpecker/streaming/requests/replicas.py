@@ -26,6 +26,7 @@ from woodpecker.streaming.core.replicas.garbage import FolderSweep
 from woodpecker.streaming.core.replicas.records import (
     STREAM,
     WHOLE,
+    KeepOptions,
     KeepPolicy,
     SnapshotFolder,
     SnapshotHead,
@@ -71,12 +72,13 @@ class ReplicaRef:
 class RegisterReplica(Request[Done]):
     """Creates the replica's record and its holds, unless they exist.
 
-    The holds begin at the partitions' starts. Refused: INVALID if the channel cannot be trimmed
+    The holds begin at the partitions' starts. ``keep`` can raise what an existing record keeps,
+    but only ``BeginSave`` lowers it. Refused: INVALID if the channel cannot be trimmed
     although ``keep.trims``.
     """
 
     replica: ReplicaRef
-    keep: KeepPolicy = KeepPolicy()
+    keep: KeepOptions = KeepOptions()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -189,7 +191,7 @@ class BeginSave(Request[SaveBegun]):
     replica: ReplicaRef
     session: str
     node: str = ""
-    keep: KeepPolicy = KeepPolicy()
+    keep: KeepOptions = KeepOptions()
     known: int = 0
     applied: Sequence[SnapshotPosition] = ()
     log: str = ""

@@ -64,6 +64,16 @@ class KeepPolicy(_message.Message):
     trims: bool
     def __init__(self, snapshots: _Optional[int] = ..., history_s: _Optional[int] = ..., trims: bool = ...) -> None: ...
 
+class KeepOptions(_message.Message):
+    __slots__ = ("snapshots", "history_s", "trims")
+    SNAPSHOTS_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_S_FIELD_NUMBER: _ClassVar[int]
+    TRIMS_FIELD_NUMBER: _ClassVar[int]
+    snapshots: int
+    history_s: int
+    trims: bool
+    def __init__(self, snapshots: _Optional[int] = ..., history_s: _Optional[int] = ..., trims: bool = ...) -> None: ...
+
 class SnapshotHead(_message.Message):
     __slots__ = ("replica", "partition", "replica_id", "number", "token", "positions", "messages", "saved_ms", "size", "node", "form", "keep", "folder", "objects", "root")
     REPLICA_FIELD_NUMBER: _ClassVar[int]
@@ -125,8 +135,8 @@ class RegisterReplicaRequest(_message.Message):
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     KEEP_FIELD_NUMBER: _ClassVar[int]
     replica: ReplicaRef
-    keep: KeepPolicy
-    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., keep: _Optional[_Union[KeepPolicy, _Mapping]] = ...) -> None: ...
+    keep: KeepOptions
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., keep: _Optional[_Union[KeepOptions, _Mapping]] = ...) -> None: ...
 
 class SnapshotFault(_message.Message):
     __slots__ = ("number", "problem", "is_damage")
@@ -216,13 +226,13 @@ class BeginSaveRequest(_message.Message):
     replica: ReplicaRef
     session: str
     node: str
-    keep: KeepPolicy
+    keep: KeepOptions
     known: int
     applied: _containers.RepeatedCompositeFieldContainer[SnapshotPosition]
     log: str
     log_id: str
     store: str
-    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., session: _Optional[str] = ..., node: _Optional[str] = ..., keep: _Optional[_Union[KeepPolicy, _Mapping]] = ..., known: _Optional[int] = ..., applied: _Optional[_Iterable[_Union[SnapshotPosition, _Mapping]]] = ..., log: _Optional[str] = ..., log_id: _Optional[str] = ..., store: _Optional[str] = ...) -> None: ...
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., session: _Optional[str] = ..., node: _Optional[str] = ..., keep: _Optional[_Union[KeepOptions, _Mapping]] = ..., known: _Optional[int] = ..., applied: _Optional[_Iterable[_Union[SnapshotPosition, _Mapping]]] = ..., log: _Optional[str] = ..., log_id: _Optional[str] = ..., store: _Optional[str] = ...) -> None: ...
 
 class SaveEnded(_message.Message):
     __slots__ = ("outcome", "problem", "newest", "sweeps")

@@ -13,10 +13,10 @@ from woodpecker.log.objects import LogObjects
 from woodpecker.log.rules.channel_snapshots import SnapshotPosition
 from woodpecker.streaming.core.bookmarks import bookmark_of
 from woodpecker.streaming.core.replicas import names
-from woodpecker.streaming.core.replicas.records import KeepPolicy, SnapshotFolder, SnapshotObject
+from woodpecker.streaming.core.replicas.records import KeepOptions, SnapshotFolder, SnapshotObject
 from woodpecker.streaming.requests import Locate, replicas
 
-TRIMS = KeepPolicy(trims=True)
+TRIMS = KeepOptions(trims=True)
 
 
 def on_cluster(test=None, *, members=1):

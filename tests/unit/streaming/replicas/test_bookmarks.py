@@ -33,6 +33,10 @@ STORED_ASTRIDE = (
     "b1.m-Q7exID4yQtxknnGdhS9II_FzC8mXSW5dLF33qTWH9DBENqjjhc_v9z9sXVzdb7JylduD-J_eckzu-TGP9PYmQAAPGP"
     "xdo"
 )
+NAMED = (
+    "b1.m-w7axID4yQtxknnGdhS9II_FzC8mXSW5dLF33qTWH9DBENqjjhc_v9z9"
+    "sXVzdb7JylduD-J_eckzu-TGP8vK05NLErOAAATtSau"
+)
 
 
 def whole(positions):
@@ -42,8 +46,11 @@ def whole(positions):
 def test_a_stored_bookmark_stays_valid_and_any_damage_is_refused():
     for text in (STORED, f"\ufeff{STORED}\r\n", bookmark_of(PLACES[::-1], [(0, 0), (9, 1)], 77)):
         found = read_bookmark(text)
-        assert (whole(found.positions), *found[1:]) == (whole(PLACES), [(9, 1), (0, 0)], 77, False)
+        assert whole(found.positions) == whole(PLACES)
+        assert found[1:] == ([(9, 1), (0, 0)], 77, False, "")
     assert read_bookmark(STORED_ASTRIDE) == read_bookmark(STORED)._replace(is_astride=True)
+    for text in (NAMED, bookmark_of(PLACES, [(9, 1)], 77, "search")):
+        assert read_bookmark(text) == found._replace(replica="search")
     places = range(len(STORED))
     damaged = [STORED[:at] + STORED[at + 1 :] for at in places] + [STORED[:at] for at in places]
     damaged += [STORED[:at] + "_" + STORED[at + 1 :] for at in places if STORED[at] != "_"]

@@ -21,7 +21,7 @@ from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.replicas import garbage, names, nodes
-from woodpecker.streaming.core.replicas.records import KeepPolicy, SnapshotObject
+from woodpecker.streaming.core.replicas.records import KeepOptions, SnapshotObject
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.requests import replicas
@@ -139,7 +139,7 @@ async def test_a_snapshot_is_not_listed_without_its_objects_or_behind_the_newest
 
 @on_cluster
 async def test_a_snapshot_that_the_channel_cannot_continue_is_refused_or_evicted(service):
-    node = service.node(keep=KeepPolicy())
+    node = service.node(keep=KeepOptions())
     await node.save()
     request = await node.upload(await node.begin())
     await service.write()
@@ -196,8 +196,8 @@ async def test_a_saver_that_closes_gives_way_at_once(service):
 
 @on_cluster
 async def test_a_snapshot_that_is_not_needed_still_applies_what_to_keep(service):
-    await service.node(keep=KeepPolicy(snapshots=3)).save(3)
-    node = service.node()
+    await service.node(keep=KeepOptions(snapshots=3)).save(3)
+    node = service.node(keep=replace(TRIMS, snapshots=2))
     assert (await node.begin(applied=node.positions())).outcome == NEWER
     assert (await service.listed(), await service.rounds_left()) == ([3, 2], [3])
 
@@ -205,7 +205,7 @@ async def test_a_snapshot_that_is_not_needed_still_applies_what_to_keep(service)
 @on_cluster
 async def test_replicas_of_single_partitions_have_their_own_lists(service):
     await service.node(partition=1).save(3)
-    await service.node(partition=0, keep=KeepPolicy()).save()
+    await service.node(partition=0, keep=KeepOptions()).save()
     found = await service.rows.replicas()
     assert [(one.partition, len(one.snapshots)) for one in found] == [(0, 1), (1, 2)]
     assert await service.rows.partition(1).replicas() == found[1:]
@@ -674,7 +674,7 @@ async def test_snapshots_count_in_a_quota_which_never_refuses_a_replacement(serv
 
 @pytest.mark.parametrize(
     "fields",
-    [{"session": ""}, {"session": "x" * 65}, {"name": "a/b"}, {"keep": KeepPolicy(snapshots=0)}],
+    [{"session": ""}, {"session": "x" * 65}, {"name": "a/b"}, {"keep": KeepOptions(snapshots=0)}],
 )
 @on_cluster
 async def test_invalid_values_create_nothing(service, fields):

@@ -157,7 +157,7 @@ class InFiles(Rows):
 
     def of(self, channel, saved=None, **options):
         files = {"save": None, "load": None, "checkpoint": self.checkpoint, "restore": self.restore}
-        return super().of(channel, saved, **(files | options))
+        return super().of(channel, saved, **(files | {"resume": None} | options))
 
 
 @pytest.mark.parametrize("in_log", [False, True])
@@ -363,6 +363,7 @@ async def test_a_past_whose_values_compaction_has_removed_is_refused():
         ({"checkpoint": len, "restore": len}, "checkpoint="),
         ({"keep_history_s": 60, "save": None}, "keep_history_s="),
         ({"keep_history_s": 0.5}, "keep_history_s="),
+        ({"keep_history_s": -1}, "keep_history_s="),
         ({"snapshot_every_s": 60, "save": None}, "snapshot_every_s="),
         ({"snapshot_every_s": 0}, "snapshot_every_s="),
         ({"snapshot_every_s": float("nan")}, "snapshot_every_s="),

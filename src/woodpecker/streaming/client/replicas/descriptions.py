@@ -91,7 +91,8 @@ class ReplicaDescription:
         name: The name of the replica. It is "" if ``problem`` hides all replicas of the channel.
         partition: The one partition that it follows, or None if it follows all.
         holds_messages: Whether the channel keeps messages for it. It does once a node could save.
-        keep_snapshots, keep_history_s, trim: As the node that saved last was opened with.
+        keep_snapshots, keep_history_s: What the nodes that gave these options have set.
+        trim: As the node that saved last was opened with.
         stored_bytes: What its snapshots take in the service's store. Shared parts count once.
         snapshots: Its snapshots, newest first.
         nodes: Its running nodes, sorted by name.

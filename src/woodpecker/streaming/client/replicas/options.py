@@ -6,6 +6,7 @@ import os
 from collections.abc import Collection
 from datetime import datetime, timedelta
 from reprlib import repr as brief
+from types import EllipsisType
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
@@ -18,7 +19,7 @@ from woodpecker.streaming.client.messages import Tick
 from woodpecker.streaming.client.read.bounds import SKEW_US, parse_stop
 from woodpecker.streaming.core import bookmarks
 from woodpecker.streaming.core.bookmarks import Bookmark, read_bookmark
-from woodpecker.streaming.core.replicas.records import KeepPolicy
+from woodpecker.streaming.core.replicas.records import KeepOptions
 
 SNAPSHOT_EVERY_S = 3_600.0
 MOST_SECONDS = 10**9
@@ -33,12 +34,12 @@ class ReplicaOptions:
     name: str | None
     snapshots: Log | None
     folder: str | os.PathLike[str] | None
-    resume: str | None
+    resume: str | EllipsisType | None  # ``...`` if it was left out
     until: Until | None
     seed: str | None
     snapshot_every: int | None
     snapshot_every_s: float | None
-    keep_snapshots: int
+    keep_snapshots: int | None
     keep_history_s: int | None
     trim: bool
     skip_barriers: Collection[int]
@@ -46,10 +47,11 @@ class ReplicaOptions:
     run: Run = run_here
 
     @property
-    def keep(self) -> KeepPolicy:
+    def keep(self) -> KeepOptions:
         """What the service is to keep."""
-        history_s = self.keep_history_s or 0
-        return KeepPolicy(snapshots=self.keep_snapshots, history_s=history_s, trims=self.trim)
+        return KeepOptions(
+            snapshots=self.keep_snapshots, history_s=self.keep_history_s, trims=self.trim
+        )
 
     @property
     def for_saving(self) -> list[str]:
@@ -71,11 +73,17 @@ class ReplicaOptions:
                     raise InvalidRequest(f"{name}= is for snapshots, so it needs load= or restore=")
         if self.seed is not None and check_name(self.seed, "replica") == self.name:
             raise InvalidRequest(f"seed={self.seed!r} is the replica's own name: give another's")
+        if functions.restore is not None and self.resume is ...:
+            raise InvalidRequest(
+                "restore= needs resume=, because a state in files survives a restart and would get "
+                "its messages twice: give the messages.bookmark that it has stored, or None if it "
+                "is empty"
+            )
         if self.until is not None:
             given = {
                 "save": functions.save,
                 "checkpoint": functions.checkpoint,
-                "resume": self.resume,
+                "resume": None if self.resume is ... else self.resume,
             }
             names = [name for name, value in given.items() if value is not None]
             for name in names + self.for_saving:
@@ -85,7 +93,8 @@ class ReplicaOptions:
                 )
 
     def _check_values(self) -> None:
-        check_counts(self.snapshot_every, self.keep_snapshots, "messages")
+        keep = 1 if self.keep_snapshots is None else self.keep_snapshots
+        check_counts(self.snapshot_every, keep, "messages")
         if self.snapshots is not None and not isinstance(self.snapshots, Log):
             raise InvalidRequest(
                 f"snapshots={self.snapshots!r}: give a log, as create_log of woodpecker.connect "
@@ -94,13 +103,21 @@ class ReplicaOptions:
         for name in ("trim", "accept_growth"):
             if type(getattr(self, name)) is not bool:
                 raise InvalidRequest(f"{name}={brief(getattr(self, name))}: use True or False")
-        for name, types in (("snapshot_every_s", (int, float)), ("keep_history_s", (int,))):
-            value = getattr(self, name)
-            if value is not None and not (type(value) in types and 0 < value <= MOST_SECONDS):
-                unit = "seconds" if float in types else "whole seconds"
-                raise InvalidRequest(
-                    f"{name}={brief(value)}: give {unit} above 0 and up to {MOST_SECONDS:,}, or None"
-                )
+        every_s, history_s = self.snapshot_every_s, self.keep_history_s
+        if every_s is not None and not (
+            type(every_s) in (int, float) and 0 < every_s <= MOST_SECONDS
+        ):
+            raise InvalidRequest(
+                f"snapshot_every_s={brief(every_s)}: give seconds above 0 and up to "
+                f"{MOST_SECONDS:,}, or None"
+            )
+        if history_s is not None and not (
+            type(history_s) is int and 0 <= history_s <= MOST_SECONDS
+        ):
+            raise InvalidRequest(
+                f"keep_history_s={brief(history_s)}: give whole seconds from 0 to "
+                f"{MOST_SECONDS:,}, or None"
+            )
         ids = self.skip_barriers
         is_list = isinstance(ids, list | tuple | set | frozenset)
         if not is_list or any(type(broadcast_id) is not int for broadcast_id in ids):
@@ -109,12 +126,23 @@ class ReplicaOptions:
             )
 
 
-def parse_resume(resume: str) -> Bookmark:
-    """Return what the bookmark of ``resume=`` holds. Raises: InvalidRequest."""
+def parse_resume(options: ReplicaOptions, functions: StateFunctions) -> Bookmark | None:
+    """Return what the bookmark of ``resume=`` holds, if there is one. Raises: InvalidRequest."""
+    if options.resume is None or options.resume is ...:
+        return None
     try:
-        return read_bookmark(resume)
+        found = read_bookmark(options.resume)
     except InvalidRequest as error:
         raise InvalidRequest(f"resume={error}, or None if your state is empty") from None
+    # Without snapshots, a name is only a label for operators.
+    has_snapshots = functions.load is not None or functions.restore is not None
+    if has_snapshots and found.replica not in ("", options.name, options.seed):
+        raise InvalidRequest(
+            f"resume= is a bookmark of the replica {found.replica!r}, whose state must not be "
+            f"mixed with the snapshots of {options.name!r}. Use that name, or empty your state and "
+            f"pass resume=None. If both are the same kind of state, pass seed={found.replica!r}"
+        )
+    return found
 
 
 def parse_until(until: Until, now_us: int) -> Bookmark | int:

@@ -58,7 +58,7 @@ class ReplicaProgress:
         read_points: returns one for each partition, taken after the call has begun.
     """
 
-    def __init__(self, env: Environment, lanes: Lanes, layout: Layout) -> None:
+    def __init__(self, env: Environment, lanes: Lanes, layout: Layout, name: str | None) -> None:
         self.layout = layout
         self.reader: OrderedReader | None = None
         self.positions: list[Position] = []
@@ -68,6 +68,7 @@ class ReplicaProgress:
         self._env = env
         self._lanes = lanes
         self._was_astride = False  # when the last reader was closed
+        self._name = name or ""
         self._created_ticks: list[int] = []
         self._tombstones: Sequence[tuple[int, int]] = ()  # as in ``SnapshotPosition``
 
@@ -147,7 +148,7 @@ class ReplicaProgress:
         def compute() -> str:
             ends = (max(old, step.moves.get(at, old)) for at, old in enumerate(before))
             return bookmark_of(
-                self.with_origins(ends), tombstones, count, is_astride=step.is_astride
+                self.with_origins(ends), tombstones, count, self._name, is_astride=step.is_astride
             )
 
         return compute

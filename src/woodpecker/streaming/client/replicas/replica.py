@@ -78,8 +78,8 @@ class ChannelReplica(BaseReplica):
         self._lanes = lanes
         self._layout = layout
         self._options = options
-        self._progress = progress = ReplicaProgress(env, lanes, layout)
-        what = f"replica {self._name!r} of {self._subject}"
+        self._progress = progress = ReplicaProgress(env, lanes, layout, options.name)
+        what = f"replica{self._label} of {self._subject}"
         self._snapshots = snapshots = Snapshots(env, layout, self._name, options, what)
         self._parts = parts = _Parts(self)
         self._starter = Starter(runtime, progress, snapshots, options, functions, parts)
@@ -102,7 +102,7 @@ class ChannelReplica(BaseReplica):
             raise InvalidRequest(f"{options.for_saving[0]}= cannot be applied: {reason}")
 
     def __repr__(self) -> str:
-        return f"<Replica {self._name!r} of {self._subject}>"
+        return f"<Replica{self._label} of {self._subject}>"
 
     @property
     def positions(self) -> list[Position]:
@@ -245,8 +245,9 @@ class ChannelReplica(BaseReplica):
         """Save the state, and release the messages and snapshots that are no longer needed.
 
         No message is applied while ``save`` or ``checkpoint`` runs. If another node is saving, the
-        call waits for it, and nothing is saved if an intact snapshot is as new already. If the call
-        fails or is cancelled, the earlier snapshots stay valid and the replica stays usable.
+        call waits for it, and nothing is saved if an intact snapshot is as new already, unless this
+        node has failed to load it. If the call fails or is cancelled, the earlier snapshots stay
+        valid and the replica stays usable.
 
         Returns:
             The positions of the newest snapshot.

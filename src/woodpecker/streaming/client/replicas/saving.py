@@ -161,14 +161,19 @@ class Saver:
     async def save_now(self) -> SnapshotHead:
         """Return a listed snapshot that has all that the state had when the call began."""
         needed = self._progress.applied_places()
+
+        def is_unusable() -> bool:
+            # After a rollback, a newer program may have saved it.
+            return _token(self._newest) in self._snapshots.passed_over
+
         for _ in range(SAVE_TRIES):
             await self._state.rest()
-            begun = await self._wait_for_turn(lambda: self._begin(needed))
+            begun = await self._wait_for_turn(lambda: self._begin(() if is_unusable() else needed))
             if begun.outcome == GRANTED:
                 if (head := await self._save(begun)) is not None:
                     return head
             elif (newest := begun.newest) is not None:
-                if covers(newest.positions, needed) and not begun.needs_repair:
+                if covers(newest.positions, needed) and not (begun.needs_repair or is_unusable()):
                     return newest
                 await self._overtake(newest)
         raise Conflict(f"{self._state!r}: other replicas have kept saving first; try again")

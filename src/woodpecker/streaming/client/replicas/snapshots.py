@@ -73,6 +73,7 @@ class Snapshots:
     Attributes:
         loading: the name for which it has a loader's lease, or "", and the snapshot's number, or 0.
         saving: its saver's lease.
+        passed_over: the tokens of the snapshots that it has failed to load.
     """
 
     def __init__(
@@ -86,6 +87,7 @@ class Snapshots:
         self.transfer = Transfer(env.runtime, options.folder)
         self.loading = "", 0
         self.saving: SaveBegun | None = None
+        self.passed_over: set[str] = set()
         self._env = env
         self._layout = layout
         self._options = options

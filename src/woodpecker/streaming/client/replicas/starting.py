@@ -81,7 +81,7 @@ class Starter:
         self._options = options
         self._functions = functions
         self._state = state
-        self._resume = None if options.resume is None else parse_resume(options.resume)
+        self._resume = parse_resume(options, functions)
         self._until = (
             None if options.until is None else parse_until(options.until, runtime.now_us())
         )
@@ -125,6 +125,7 @@ class Starter:
     async def _patiently(self, patience_ms: int | None, error: OutOfRange | None) -> None:
         retries = RetryBudget(self._runtime, repr(self._state), patience_ms)
         self._skip, self._faults, self._lacks_argument, gap = {}, {}, False, None
+        self._snapshots.passed_over.clear()
         while True:
             try:
                 points = await self._progress.read_points()
@@ -259,6 +260,7 @@ class Starter:
                 self._warn_of_faults()
                 return None
             skip.append(head.number)
+            self._snapshots.passed_over.add(head.token)
 
     async def _wait_for_newer(self, gap: Gap, give_up_ms: float) -> None:
         self._state.check_loaded()

@@ -149,7 +149,9 @@ def _snapshot(listed: ListedSnapshot, head: SnapshotHead | None, first: int) -> 
         messages=head.messages,
         node=head.node,
         form=head.form,
-        bookmark=bookmark_of(positions, tombstones, head.messages) if positions else "",
+        bookmark=bookmark_of(positions, tombstones, head.messages, head.replica)
+        if positions
+        else "",
         log=head.folder.log,
         store=head.folder.store,
     )

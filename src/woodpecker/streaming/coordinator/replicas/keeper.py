@@ -22,6 +22,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.replicas import adoption, copies, names, rules
 from woodpecker.streaming.core.replicas.nodes import Nodes
 from woodpecker.streaming.core.replicas.records import (
+    KeepOptions,
     KeepPolicy,
     ListedSnapshot,
     ReplicaRecord,
@@ -129,15 +130,15 @@ class Keeper:
         now = self.record
         return now if now is not None and now.id == record.id else rules.deleting(record)
 
-    async def _registered(self, keep: KeepPolicy) -> ReplicaRecord:
+    async def _registered(self, keep: KeepOptions) -> ReplicaRecord:
         """Return the record, once it exists and has its holds."""
         record = self.record if self._has_holds else await self._read()
         if keep.trims and not (self._has_holds and record and record.keep.trims):
             await self.partitions.check_trim()
         if record is None:
-            partition = self.partitions.partition
+            partition, first = self.partitions.partition, rules.keep_after(KeepPolicy(), keep)
             new = ReplicaRecord(
-                name=self.name, partition=partition, id=self._runtime.token(), keep=keep
+                name=self.name, partition=partition, id=self._runtime.token(), keep=first
             )
             self._has_holds = False
             self.note(await self.log.change(self.name, partition, lambda x: x or new, self._seen))
@@ -149,10 +150,13 @@ class Keeper:
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=1_000))
         return self.record
 
-    async def register(self, keep: KeepPolicy) -> None:
-        """Create the record and the holds, unless they exist."""
+    async def register(self, keep: KeepOptions) -> None:
+        """Create the record and the holds, unless they exist, and keep at least that much."""
         async with self._turn:
-            await self._registered(keep)
+            record = await self._registered(keep)
+            if rules.joined(record, keep) != record:
+                await self._change(record, partial(rules.joined, given=keep))
+                self._release_soon()
 
     async def adopt(self, record: ReplicaRecord, store: Callable[[], Awaitable[None]]) -> None:
         """List the snapshots of 0.6.0, unless the name has had others [C1152].
@@ -293,16 +297,17 @@ class Keeper:
             record, lists=bool(request.applied) or (has_objects and not is_news)
         )
         newest, now_us = found.newest, self._runtime.now_us()
+        keep = rules.keep_after(record.keep, request.keep)
         reply = SaveBegun(
             outcome=requests.NEWER, newest=_summary(newest), needs_repair=bool(found.invalid)
         )
         if newest is not None:
             if request.applied and not found.invalid and covers(newest.positions, request.applied):
-                await self._change_list(record, lambda x: rules.aged(x, request.keep, now_us))
+                await self._change_list(record, lambda x: rules.aged(x, keep, now_us))
                 return reply
             if newest.number != request.known:
                 return reply
-        if over_quota and not rules.replaces_one(record, request.keep, len(found.invalid), now_us):
+        if over_quota and not rules.replaces_one(record, keep, len(found.invalid), now_us):
             raise Refused(over_quota)
         if has_objects and is_news and not request.applied:
             record, found = await self._survey(record, lists=True)
@@ -316,11 +321,11 @@ class Keeper:
         found: _Survey,
         reply: SaveBegun,
     ) -> SaveBegun | None:
-        folder = own_folder(record)
+        folder, keep = own_folder(record), rules.keep_after(record.keep, request.keep)
         if store is not None:
             prefix = names.guest_prefix(record.id, self.log.log_id)
             folder = SnapshotFolder(prefix=prefix, log=request.log, store=store)
-        if (base := rules.base_for(found.valid, request.keep, folder)) is not None:
+        if (base := rules.base_for(found.valid, keep, folder)) is not None:
             heads, _ = await read_heads(self.log, record, [entry_of(base)], afresh=True)
             base = heads.get(base.number)
         lease = SaveLease(
@@ -332,7 +337,10 @@ class Keeper:
             base=0 if base is None else base.number,
             folder=folder,
         )
-        after = await self._change(record, partial(rules.begun, lease=lease, keep=request.keep))
+        # Another coordinator may have raised what the record keeps since it was read.
+        after = await self._change(
+            record, lambda x: rules.begun(x, lease, rules.keep_after(x.keep, request.keep))
+        )
         if after.saving != lease:
             return None
         if folder.log and not folder.store and all(head.folder != folder for head in found.valid):

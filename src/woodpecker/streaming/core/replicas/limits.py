@@ -16,7 +16,7 @@ from woodpecker.streaming.core.replicas.records import (
     MOST_SNAPSHOTS,
     MOST_TEXT_CHARS,
     STREAM,
-    KeepPolicy,
+    KeepOptions,
 )
 from woodpecker.streaming.requests import replicas as requests
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
@@ -38,11 +38,11 @@ def check_session(session: str) -> None:
         raise InvalidRequest(f"a session's name may have at most {MOST_SESSION_CHARS} characters")
 
 
-def check_keep(keep: KeepPolicy) -> None:
+def check_keep(keep: KeepOptions) -> None:
     """Check what a replica wants to keep."""
-    if not 1 <= keep.snapshots <= MOST_SNAPSHOTS:
+    if keep.snapshots is not None and not 1 <= keep.snapshots <= MOST_SNAPSHOTS:
         raise InvalidRequest(f"keep_snapshots={keep.snapshots}: give 1 to {MOST_SNAPSHOTS}")
-    if keep.history_s < 0:
+    if keep.history_s is not None and keep.history_s < 0:
         raise InvalidRequest(f"keep_history_s={keep.history_s}: give 0 or more")
 
 

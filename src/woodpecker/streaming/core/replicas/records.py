@@ -49,10 +49,19 @@ class SnapshotObject:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeepPolicy:
-    """What a replica keeps: ``keep_snapshots``, ``keep_history_s`` and ``trim`` of its last saver."""
+    """What a replica keeps: ``keep_snapshots`` and ``keep_history_s``, and its last saver's ``trim``."""
 
     snapshots: int = 2
     history_s: int = 0
+    trims: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeepOptions:
+    """What one node wants its replica to keep. None leaves the record's value as it is."""
+
+    snapshots: int | None = None
+    history_s: int | None = None
     trims: bool = False
 
 

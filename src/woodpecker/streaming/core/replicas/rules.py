@@ -27,6 +27,7 @@ from woodpecker.streaming.core.replicas.records import (
     MOST_ROOT_BYTES,
     MOST_SNAPSHOTS,
     MOST_TEXT_CHARS,
+    KeepOptions,
     KeepPolicy,
     ListedSnapshot,
     ReplicaRecord,
@@ -61,6 +62,24 @@ def intact(record: ReplicaRecord) -> list[ListedSnapshot]:
 
 
 # --- saving ---
+
+
+def keep_after(keep: KeepPolicy, given: KeepOptions) -> KeepPolicy:
+    """Return what a replica keeps once a node with these options has saved."""
+    return KeepPolicy(
+        snapshots=keep.snapshots if given.snapshots is None else given.snapshots,
+        history_s=keep.history_s if given.history_s is None else given.history_s,
+        trims=given.trims,
+    )
+
+
+def joined(record: ReplicaRecord, given: KeepOptions) -> ReplicaRecord:
+    """Return the record that keeps at least what a new node wants, whichever node saves next."""
+    if record.is_deleting:
+        return record
+    snapshots = max(record.keep.snapshots, given.snapshots or 0)
+    history_s = max(record.keep.history_s, given.history_s or 0)
+    return replace(record, keep=replace(record.keep, snapshots=snapshots, history_s=history_s))
 
 
 def base_for(
