@@ -19,9 +19,21 @@ from woodpecker.testing.sim.gateway import Gateway
 SEEDS = [seed for seed in range(200) if draw(seed).theme == "joins"][:3]
 
 
+class TiringGateway(Gateway):
+    """Refuses one damaged upload, and then stops checking.
+
+    A second refusal would make the client give up checksums, and so spare it the change.
+    """
+
+    def receive(self, key, data, checksum):
+        if self.seen["upload refused"]:
+            self.handling = "ignores"
+        return super().receive(key, data, checksum)
+
+
 def run_with_damage(monkeypatch, seed):
     """Return the result of a run, what its gateway saw, and the damaged objects that were recorded."""
-    gateway, recorded = Gateway(random.Random(seed), damaged_share=0.25), []
+    gateway, recorded = TiringGateway(random.Random(seed), damaged_share=0.25), []
     begin, record = Town.__init__, ArchiveStore._record
 
     def with_gateway(town, loop, *more):
@@ -32,8 +44,6 @@ def run_with_damage(monkeypatch, seed):
     def watching(store, changes, new):
         names = tuple(name_of(one.stored) for one in new if one.stored is not None)
         recorded.extend(key for key in gateway.damaged if key.endswith(names))
-        if gateway.seen["upload refused"]:
-            gateway.handling = "ignores"
         record(store, changes, new)
 
     with monkeypatch.context() as patch:
