@@ -18,8 +18,9 @@ from tests.unit.tools.backup.place_kit import Site
 from tests.unit.tools.backup.test_parts import bring_back
 
 import woodpecker as wp
-from woodpecker.app.unadopted_replicas import verify_listings as verify_replicas
+from woodpecker.app.replica_checks import verify_log_replicas
 from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.streaming.requests.replicas import LOAD_LEASE_MS
 
 UNKNOWN = (wp.Unavailable, wp.OutcomeUnknown, wp.Aborted, wp.Fenced)
 
@@ -192,12 +193,17 @@ def test_every_query_finds_the_whole_sum(seed, mode):
             await day.stop_writers()
             for error in day.errors:
                 raise error
-            await verify_replicas(saved := await store.open_log("saved"))
+            saved = await store.open_log("saved")
+            checked = await verify_log_replicas(store.environment, saved)
+            assert checked.intact and not checked.damaged
             async with day.rows.replica(
                 (bank := Bank()).apply, name="state", load=bank.load, snapshots=saved
             ):
                 day.check(bank, day.acknowledged)
             assert day.queries > 10 and bank.loads
+            # A node that was killed while it loaded holds the channel until its lease ends.
+            if (await day.rows.count()).messages == len(bank.applied):
+                await asyncio.sleep(LOAD_LEASE_MS / 1000 + 60)
             assert (await day.rows.count()).messages < len(bank.applied)
 
-    run_cluster(scenario, seed=seed)
+    run_cluster(scenario, seed=seed, timeout_s=600 + LOAD_LEASE_MS / 1000)
