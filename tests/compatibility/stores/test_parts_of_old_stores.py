@@ -34,7 +34,12 @@ async def contents(client, name):
     )
     # A topic that follows the default retention follows that of its new cluster.
     attributes = {**channel.attributes, INHERITED: INHERITED in channel.attributes}
-    return messages, attributes, sorted(one.name for one in await channel.subscriptions())
+    names = sorted(one.name for one in await channel.subscriptions())
+    # Below level 11, a subscription stands for a replica and its snapshots.
+    unadopted = [name for name in names if name.startswith("replica.")]
+    replicas = {name.removeprefix("replica.").partition("@")[0] for name in unadopted}
+    replicas |= {one.name for one in await channel.replicas() if one.snapshots}
+    return messages, attributes, [name for name in names if name not in unadopted], replicas
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: str(path.relative_to(HERE)))
