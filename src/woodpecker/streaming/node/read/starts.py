@@ -111,9 +111,10 @@ async def begin_of(serving: Serving, vcid: int, start: Start) -> Begin:
         # The slices need no ``low``, and the channel's creation is a valid one for any position.
         position = replace(position, low=channel.seq, term=serving.term)
         return Begin(position=position, read_from=channel.seq)
-    is_cut = low < serving.earliest and position.seq != earliest
-    if is_cut and serving.earliest > known:
+    if serving.earliest > max(known, low):
+        # Beginning where the log now does would skip what has moved into the archive meanwhile.
         return await begin_of(serving, vcid, start)
+    is_cut = low < serving.earliest and position.seq != earliest
     if is_cut and start.form not in _BY_SEARCH:
         # The beginning of a transaction that is delivered there was trimmed. That must not be
         # skipped silently [C32].
