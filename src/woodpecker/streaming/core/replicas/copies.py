@@ -135,7 +135,7 @@ def relisted(
         and (not head.folder.store or head.folder.prefix == names.guest_prefix(found.id, log_id))
     )
     return replace(
-        # An empty list would turn the damaged snapshots into garbage, which may yet be mended.
+        # An empty list would turn the damaged snapshots into garbage, which may yet be repaired.
         with_only(found, heads[:MOST_SNAPSHOTS] or [newest]),
         keep=newest.keep,
         next_number=max(found.next_number, newest.number + 1),
