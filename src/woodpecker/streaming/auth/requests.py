@@ -89,7 +89,7 @@ ACTS: dict[type[Request[Any]], str] = {
 
 async def ask_as(
     authorizer: Authorizer, principal: Principal, request: Request[Any], ask: Ask
-) -> Any:  # noqa: ANN401
+) -> Any:  # noqa: ANN401  the request's reply
     """Authorize and run a request, and return the part of the response that ``principal`` may see.
 
     Raises: Refused: DENIED, NOT_FOUND or UNAVAILABLE; and whatever ``ask`` raises.
@@ -175,7 +175,7 @@ def _visible_part(authorizer: Authorizer, principal: Principal, reply: object) -
 
 async def _ask_as(
     authorizer: Authorizer, principal: Principal, request: Request[Any], ask: Ask
-) -> Any:  # noqa: ANN401
+) -> Any:  # noqa: ANN401  the request's reply
     # These callers may do everything.
     if principal.who.is_member or authorizer.is_open:
         return await ask(request)
@@ -187,7 +187,7 @@ async def _ask_as(
 
 async def _ask_as_user(
     authorizer: Authorizer, principal: Principal, request: Request[Any], ask: Ask
-) -> Any:  # noqa: ANN401
+) -> Any:  # noqa: ANN401  the request's reply
     match request:
         case _ if isinstance(request, _OF_OPERATORS):
             authorizer.check(
