@@ -36,6 +36,7 @@ from woodpecker.streaming.core.archive.rules import name_of, needed_from
 from woodpecker.streaming.core.batch_meta import Delete, Keep, Trim
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import EndForm, Start, StartForm, Stop, Where
+from woodpecker.streaming.node.upkeep.retention import note_trim
 from woodpecker.testing.virtual import on_virtual_time
 
 AGE_S = 20
@@ -222,6 +223,30 @@ async def test_requests_that_are_reading_the_log_continue_in_the_slices(monkeypa
         )
         assert payloads(native) == [b"a", b"b"]
         assert ([one[:2] for one in records], by_time.offset, start) == ([(1, b"b")], 0, 0)
+
+
+@pytest.mark.parametrize("form", [StartForm.EARLIEST, StartForm.TICK, StartForm.SEQ])
+@on_virtual_time
+async def test_a_start_is_looked_up_again_if_its_messages_leave_the_log_meanwhile(
+    monkeypatch, form
+):
+    async with shared_log() as (cluster, member, producing, partition):
+        await producing.put(b"a")
+        await producing.put(b"b")
+        first, tick, _ = (await natively(cluster, member))[0]
+        values = {StartForm.TICK: tick, StartForm.SEQ: first.position.seq}
+        runs, read = member.leader.runs, member.leader.runs.at
+
+        async def overtaken(seq, visible):
+            monkeypatch.undo()
+            run = await read(seq, visible)
+            await note_trim(member.leader, await archive_all(member))
+            return run
+
+        monkeypatch.setattr(runs, "at", overtaken)
+        start = Start(form=form, value=values.get(form, 0))
+        assert payloads(await natively(cluster, member, start=start)) == [b"a", b"b"]
+        assert len(await fetched(partition, 0)) == 2
 
 
 @on_virtual_time
