@@ -24,6 +24,8 @@ Reply = TypeVar("Reply")
 CALL_MS = 30_000
 SLOW_MS = 5_000  # requests share the link, so on a slow one a full window would only time out
 FIRST_WIDTH = 8
+# glibc gives each of gRPC's threads its own heap, and in time each grows to hold all these replies.
+GETS_AT_ONCE = 6
 SHUNNED_MS = 10_000
 LONGEST_QUOTA_PAUSE_MS = 10_000  # the quota may be raised meanwhile
 
@@ -57,6 +59,7 @@ class MemberPlace:
         self._running = Counter[str]()  # by address
         self._failed_ms: dict[str, float] = {}
         self._width = FIRST_WIDTH
+        self._gets = asyncio.Semaphore(GETS_AT_ONCE)
         self._ended = asyncio.Event()
         self._progress_ms = 0.0
 
@@ -77,7 +80,8 @@ class MemberPlace:
             length=length,
             log=self._log,
         )
-        found = await self._ask(request, "loading")
+        async with self._gets:
+            found = await self._ask(request, "loading")
         return None if found.is_missing else found.data
 
     async def sizes(self) -> None:
