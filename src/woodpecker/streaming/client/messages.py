@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
 from reprlib import repr as brief
-from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, TypeVar, overload
+
+from msgspec import Struct
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.codec.broadcast_origin import has_origin, origin_in, with_origin
@@ -32,6 +34,7 @@ MESSAGE_OVERHEAD_BYTES = 64  # what a queued message costs besides its bytes, ab
 # No message has more, so these limits only keep absurd arguments out of the frames.
 MOST_PAIRS, FILTER_MAX_BYTES = 25_000, 32 << 20
 PLAIN = frozenset({bytes})
+_BYTES_LIKE = (bytes, bytearray, memoryview)
 
 T = TypeVar("T")
 
@@ -142,7 +145,7 @@ class Message:
         Raises:
             InvalidRequest: An argument has the wrong type.
         """
-        if not isinstance(payload, bytes | bytearray | memoryview):
+        if not isinstance(payload, _BYTES_LIKE):
             raise InvalidRequest(f"a payload must be bytes-like, not {payload.__class__.__name__}")
         self.payload = payload if isinstance(payload, bytes) else bytes(payload)
         self.key = None if not key else as_bytes(key, "a key")
@@ -289,22 +292,25 @@ class Message:
 
     @property
     def _pairs_bytes(self) -> int:
-        return sum(len(name) + len(value) for name, value in self._properties)
+        size_bytes = 0
+        for name, value in self._properties:  # twice as fast as a generator
+            size_bytes += len(name) + len(value)
+        return size_bytes
 
     def check(self, settings: StreamSettings) -> None:
         """Internal: raise InvalidRequest if the message exceeds a limit."""
-        for what, size, limit in (
-            ("payload", len(self.payload), settings.message_max_bytes),
-            ("key", len(self.key or b""), settings.key_max_bytes),
-            ("properties", self._pairs_bytes, settings.properties_max_bytes),
-        ):
-            if size > limit:
-                raise InvalidRequest(
-                    f"{self!r}: {what} of {size} bytes; at most {limit} are allowed"
-                )
+        if len(self.payload) > settings.message_max_bytes:
+            raise self._too_large("payload", len(self.payload), settings.message_max_bytes)
+        if self.key and len(self.key) > settings.key_max_bytes:
+            raise self._too_large("key", len(self.key), settings.key_max_bytes)
+        if self._properties and self._pairs_bytes > settings.properties_max_bytes:
+            raise self._too_large("properties", self._pairs_bytes, settings.properties_max_bytes)
         if self.type is not None and len(self.type) > TYPE_MAX_CHARS:
             text = f"a type of {len(self.type)} characters; at most {TYPE_MAX_CHARS} are allowed"
             raise InvalidRequest(f"{self!r}: {text}")
+
+    def _too_large(self, what: str, size: int, limit: int) -> InvalidRequest:
+        return InvalidRequest(f"{self!r}: {what} of {size} bytes; at most {limit} are allowed")
 
     def piece(self, first: int, end: int) -> Message:
         """Internal: return a part of the payload. The first part also has the other fields."""
@@ -341,8 +347,36 @@ def tell_partition(messages: Iterable[Message], index: int, first_number: int) -
             message._partition_number = first_number  # noqa: SLF001  the same
 
 
-Item = Message | bytes
+class Keyed(Struct, gc=False):
+    """A payload with a key that is not empty, and nothing else.
+
+    That is the usual message. It is made in a tenth of a ``Message``'s time, and the garbage
+    collector never looks at it.
+    """
+
+    payload: bytes
+    key: bytes
+    type: ClassVar[None] = None
+    pairs: ClassVar[Properties] = ()
+
+
+Item = Message | Keyed | bytes
 """What waits to be sent: a payload alone needs no object of its own."""
+
+
+def item_of(
+    payload: Payload | Item, key: Text | None, properties: PropertyInput | None, type_: str | None
+) -> Item:
+    """Combine the arguments of ``send``, and copy those that may change. Raises: InvalidRequest."""
+    if type(payload) is bytes and properties is None and type_ is None:
+        if not key:
+            return payload
+        return Keyed(payload, key if type(key) is bytes else as_bytes(key, "a key"))
+    if not isinstance(payload, (Message, Keyed)):
+        return Message(payload, key=key, properties=properties, type=type_)
+    if key is not None or properties is not None or type_ is not None:
+        raise InvalidRequest("key, properties and type belong in the Message that is given")
+    return payload
 
 
 def as_item(item: Payload | Message) -> Item:
@@ -356,21 +390,38 @@ def as_items(items: Iterable[Payload | Message]) -> list[Item]:
     return found if PLAIN.issuperset(map(type, found)) else list(map(as_item, found))
 
 
-def as_message(item: Payload | Message) -> Message:
+def as_message(item: Payload | Item) -> Message:
     """A payload as a message. Raises: InvalidRequest."""
+    if isinstance(item, Keyed):
+        return Message(item.payload, key=item.key)
     return item if isinstance(item, Message) else Message(item)
 
 
+def size_of(item: Item, settings: StreamSettings) -> int:
+    """What it takes of a batch and of queues. Raises: InvalidRequest: larger than a message may be."""
+    if type(item) is Keyed:
+        payload_bytes, key_bytes = len(item.payload), len(item.key)
+        if payload_bytes <= settings.message_max_bytes and key_bytes <= settings.key_max_bytes:
+            return MESSAGE_OVERHEAD_BYTES + payload_bytes + key_bytes
+    elif type(item) is bytes and len(item) <= settings.message_max_bytes:
+        return MESSAGE_OVERHEAD_BYTES + len(item)
+    message = as_message(item)
+    message.check(settings)
+    return message.size_bytes
+
+
 def checked_size(items: Sequence[Item], settings: StreamSettings) -> int:
-    """What they take of a batch and of queues. Raises: InvalidRequest: larger than messages may be."""
+    """The same of many; no Python code runs for each where all are bytes."""
     if PLAIN.issuperset(map(type, items)):
         sizes = list(map(len, items))  # type: ignore[arg-type]  # all are bytes
         if max(sizes, default=0) <= settings.message_max_bytes:
             return sum(sizes) + MESSAGE_OVERHEAD_BYTES * len(sizes)
-    messages = list(map(as_message, items))
-    for message in messages:
-        message.check(settings)
-    return sum(message.size_bytes for message in messages)
+    return sum(map(size_of, items, repeat(settings)))
+
+
+def with_fields(items: Sequence[Item]) -> list[Message | Keyed]:
+    """Return the items in forms that have a message's fields."""
+    return [Message(item) if isinstance(item, bytes) else item for item in items]
 
 
 def as_bytes(text: object, what: str) -> bytes:
@@ -380,7 +431,7 @@ def as_bytes(text: object, what: str) -> bytes:
             return text.encode()
         except UnicodeEncodeError as error:
             raise InvalidRequest(f"{what} is no text: {error}") from None
-    if isinstance(text, bytes | bytearray | memoryview):
+    if isinstance(text, _BYTES_LIKE):
         return bytes(text)
     raise InvalidRequest(f"{what} must be bytes or str, not {text!r}")
 
@@ -416,33 +467,37 @@ def as_properties(properties: PropertyInput | None) -> Properties:
     if not properties:
         return ()
     try:
-        given = properties.items() if isinstance(properties, Mapping) else properties
+        is_mapping = isinstance(properties, (dict, Mapping))  # a dict is recognized much sooner
+        given: Iterable[Any] = properties.items() if is_mapping else properties  # type: ignore[union-attr]  # just checked
         items = list(islice(given, MOST_PAIRS + 1))
         if len(items) > MOST_PAIRS:
             raise InvalidRequest(f"more than {MOST_PAIRS} properties: put them into the payload")
-        if any(isinstance(item, str | bytes) for item in items):
+        if not is_mapping and any(isinstance(item, (str, bytes)) for item in items):
             raise TypeError("a string is not a pair")
-        pairs = tuple((as_bytes(k, "a name"), as_bytes(v, "a property")) for k, v in items)
+        pairs = {as_bytes(k, "a name"): as_bytes(v, "a property") for k, v in items}
     except (TypeError, ValueError) as error:
         raise InvalidRequest(f"properties must be a mapping or pairs: {error}") from None
-    names = {name for name, _ in pairs}
-    if len(names) < len(pairs):
+    if len(pairs) < len(items):
         raise InvalidRequest("a property appears twice: give each name once")
-    if any(name.startswith(b"\0") for name in names):
-        raise InvalidRequest("names of properties that begin with a zero byte are reserved")
-    return pairs
+    for name in pairs:
+        if name and not name[0]:
+            raise InvalidRequest("names of properties that begin with a zero byte are reserved")
+    return tuple(pairs.items())
 
 
 def to_columns(items: Sequence[Item]) -> Messages:
     """Messages as they are sent."""
     if PLAIN.issuperset(map(type, items)):
         return Messages(payloads=items)  # type: ignore[arg-type]  # all are bytes
-    messages = list(map(as_message, items))
+    messages = with_fields(items)
+    keys = [message.key or b"" for message in messages]
+    properties = [message.pairs for message in messages]
+    types = [message.type or "" for message in messages]
     return Messages(
-        payloads=[m.payload for m in messages],
-        keys=[m.key or b"" for m in messages] if any(m.key for m in messages) else (),
-        properties=[m.pairs for m in messages] if any(m.pairs for m in messages) else (),
-        types=[m.type or "" for m in messages] if any(m.type for m in messages) else (),
+        payloads=[message.payload for message in messages],
+        keys=keys if any(keys) else (),
+        properties=properties if any(properties) else (),
+        types=types if any(types) else (),
     )
 
 

@@ -12,7 +12,7 @@ from woodpecker.streaming.core.channels import partitioning
 def test_partitions_are_those_of_kafkas_clients():
     chance = random.Random(0)
     theirs = DefaultPartitioner()
-    for length in range(70):
+    for length in (*range(140), 4096):
         key = chance.randbytes(length)
         assert partitioning.murmur2(key) == murmur2(key)
         for count in (1, 2, 7, 12, 10_000):

@@ -19,6 +19,20 @@ class _Ticket(NamedTuple):
     holds: bool = False
 
 
+class Readiness:
+    """What the semaphores of one producer share, so that ``ready`` need not ask each of them.
+
+    Attributes:
+        is_doubtful: one of them may lack room, have waiters, or belong to a session that has ended.
+        is_promised: the next item that does not fit is let in anyway, unless others wait by then.
+    """
+
+    __slots__ = ("is_doubtful", "is_promised")
+
+    def __init__(self) -> None:
+        self.is_doubtful, self.is_promised = True, False
+
+
 class ByteSemaphore:
     """A semaphore that counts bytes, and admits its waiters in order of arrival.
 
@@ -33,7 +47,7 @@ class ByteSemaphore:
         self.limit_bytes = limit_bytes
         self.taken_bytes = 0
         self._refused_bytes = 0  # the largest item refused since the last call of ``ready``
-        self._is_promised = False
+        self.readiness = Readiness()
         self._line: deque[_Ticket] = deque()
         # The waiters with an item that have their bytes but have not run yet, and the holder.
         self._admitted = 0
@@ -41,24 +55,26 @@ class ByteSemaphore:
 
     def take(self, size_bytes: int) -> bool:
         """Acquire the bytes without waiting. Return False if they do not fit or others wait."""
-        if self._line or self._admitted or not self._has(size_bytes):
-            return False
-        self.taken_bytes += size_bytes
+        taken_bytes = self.taken_bytes + size_bytes
+        if self._line or self._admitted or taken_bytes > self.limit_bytes:
+            self.readiness.is_doubtful = True
+            if self.is_contended or not self._has(size_bytes):
+                return False
+        self.taken_bytes = taken_bytes
         return True
 
-    def take_or_refuse(self, size_bytes: int) -> bool:
-        """Do the same as ``take``, but keep a promise, or else note the size for ``ready``."""
-        if self.take(size_bytes):
-            return True
-        if self._is_promised and not self.is_contended:
-            self._is_promised = False
-            self.taken_bytes += size_bytes
+    def take_promised(self, size_bytes: int) -> bool:
+        """Keep a promise to an item that ``take`` has refused, or else note its size for ``ready``."""
+        if self.readiness.is_promised and not self.is_contended:
+            self.readiness.is_promised = False
+            self.overdraw(size_bytes)
             return True
         self._refused_bytes = max(self._refused_bytes, size_bytes)
         return False
 
     def overdraw(self, size_bytes: int) -> None:
         """Acquire the bytes although they do not fit."""
+        self.readiness.is_doubtful = True
         self.taken_bytes += size_bytes
 
     @property
@@ -66,9 +82,10 @@ class ByteSemaphore:
         """Whether others wait, whom no item may overtake."""
         return bool(self._line or self._admitted)
 
-    def promise(self) -> None:
-        """Let the next item that does not fit in anyway, unless others are waiting by then."""
-        self._is_promised = True
+    @property
+    def is_ready(self) -> bool:
+        """Whether ``ready`` has nothing to do."""
+        return not (self.is_contended or self._refused_bytes) and self._has(0)
 
     async def ready(self) -> None:
         """Wait until the largest refused item would fit, and nobody else waits."""
@@ -88,6 +105,7 @@ class ByteSemaphore:
 
     async def hold(self) -> None:
         """Wait in line, and then keep later calls out until ``release``."""
+        self.readiness.is_doubtful = True
         if self.is_contended:
             turn = asyncio.get_running_loop().create_future()
             await self._wait(_Ticket(0, turn, holds=True))
@@ -133,11 +151,13 @@ class ByteSemaphore:
 
     def resize(self, limit_bytes: int) -> None:
         """Change the limit. What is taken stays, even if it exceeds the new one."""
+        self.readiness.is_doubtful |= self.taken_bytes > limit_bytes
         self.limit_bytes = limit_bytes
         self._let_in()
 
     def open_up(self) -> None:
         """Admit all waiters when the producer has ended, so that they can get its error."""
+        self.readiness.is_doubtful = True
         while self._line:
             self._admit(self._line.popleft())
 

@@ -211,13 +211,14 @@ class InFlightWindow:
             self.waiting.append(draft)
         return self.waiting[-1]
 
-    def open_for(self, size_bytes: int) -> Draft | None:
-        """Return the last draft if a plain message of that size fits without closing it."""
+    def open_for(self, size_bytes: int, divided_by: int) -> Draft | None:
+        """Return the last draft if a stored message of that size fits without closing it."""
         if not self.waiting:
             return None
         tail = self.waiting[-1]
         is_plain = tail.is_open and tail.txn == NO_TXN and not tail.ephemeral
-        return tail if is_plain and tail.size_bytes + size_bytes < CUT_BYTES else None
+        fits = tail.size_bytes + size_bytes < CUT_BYTES and tail.divided_by == divided_by
+        return tail if is_plain and fits else None
 
     @property
     def is_empty(self) -> bool:

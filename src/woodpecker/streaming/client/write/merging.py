@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
-from woodpecker.streaming.client.messages import PLAIN, Item, Message, as_message
+from woodpecker.streaming.client.messages import PLAIN, Item, Keyed, Message, with_fields
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS
 from woodpecker.streaming.message_columns import PAIR_OVERHEAD_BYTES
 
@@ -64,14 +64,16 @@ def traits_of(items: Sequence[Item], size_bytes: int) -> Traits:
     """Describe messages that take ``size_bytes`` of the queue."""
     if PLAIN.issuperset(map(type, items)):
         return Traits(Keys.NOT_ALL, size_bytes)
-    messages = list(map(as_message, items))
+    if {Keyed}.issuperset(map(type, items)):
+        return Traits(Keys.ALL, size_bytes)
+    messages = with_fields(items)
     pairs = [len(message.pairs) for message in messages]
     types = [message.type for message in messages if message.type]
     # The client does not check all that the leader does, and a subclass may check nothing.
     is_doubtful = (
         max(pairs) > FEW_PROPERTIES
         or max(map(len, types), default=0) > TYPE_MAX_CHARS
-        or set(map(type, messages)) != {Message}
+        or not {Message, Keyed}.issuperset(map(type, messages))
     )
     if is_doubtful:
         return Traits(None, size_bytes)

@@ -16,7 +16,14 @@ from woodpecker.errors import InvalidRequest, Overloaded, Unavailable, Woodpecke
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import RETRY_MS, Layout
-from woodpecker.streaming.client.messages import Item, Message, Payload, as_items, as_message
+from woodpecker.streaming.client.messages import (
+    MESSAGE_OVERHEAD_BYTES,
+    Item,
+    Message,
+    Payload,
+    as_items,
+    as_message,
+)
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.client.write.conditions import (
     Condition,
@@ -50,7 +57,6 @@ class PartitionedProducer(Producer):
         super().__init__(env, lane, layout.first, name, queue_max_bytes)
         self._lanes = lanes
         self._layout = layout
-        self._parts: list[Producer] = [self]
         self._following: asyncio.Task[None] | None = None
         self._wakeup = Wakeup()  # of that task
         self._at = 0  # the partition for messages without a key
@@ -105,6 +111,7 @@ class PartitionedProducer(Producer):
         ]
         for part in added:
             part._submissions = self._submissions  # noqa: SLF001  its own base class
+            part._readiness = self._readiness  # noqa: SLF001  the same
         try:
             await together(Producer.open, added)
         except BaseException:
@@ -115,6 +122,7 @@ class PartitionedProducer(Producer):
     def _include(self, added: list[Producer]) -> None:
         """Divide the keys of new calls among these partitions too."""
         self._parts = [*self._parts, *added]
+        self._readiness.is_doubtful = True
         for part in self._parts:
             session = part.session
             session.divided_by = len(self._parts)
@@ -210,20 +218,11 @@ class PartitionedProducer(Producer):
             self.check_atomic(batch)
         elif batch and self._route is not None:
             part = self._route(batch[0])
-        return await Producer.send_many(part, batch, ephemeral=ephemeral)
+        return await part._send_batch(batch, ephemeral=ephemeral)  # noqa: SLF001  its own base class
 
     async def _wait_for_queued(self) -> None:
         # One step finds all drafts, which may move between the sessions.
         await ProducerSession.flush(*(part.session for part in self._parts))
-
-    async def ready(self) -> None:
-        """See ``Producer``: all partitions have room."""
-        await together(Producer.ready, self._parts)
-        # Other tasks have run since the first partitions were ready.
-        while busy := [part for part in self._parts if part.session.room.is_contended]:
-            await Producer.ready(busy[0])
-        for part in self._parts:
-            part.session.room.promise()
 
     def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
         """See ``Producer``."""
@@ -261,10 +260,13 @@ class PartitionedProducer(Producer):
         return self._parts[home]
 
     def _part_for(self, item: Item) -> Producer:
-        message = as_message(item)
-        if message.key is not None:
-            return self._parts[partition_of(message.key, len(self._parts))]
+        if isinstance(item, bytes):
+            size_bytes = MESSAGE_OVERHEAD_BYTES + len(item)
+        elif item.key is not None:
+            return self._parts[partition_of(item.key, len(self._parts))]
+        else:
+            size_bytes = as_message(item).size_bytes
         if self._sent_bytes >= STICK_BYTES:
             self._at, self._sent_bytes = (self._at + 1) % len(self._parts), 0
-        self._sent_bytes += message.size_bytes
+        self._sent_bytes += size_bytes
         return self._parts[self._at]

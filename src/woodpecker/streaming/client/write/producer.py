@@ -34,7 +34,10 @@ from woodpecker.streaming.client.messages import (
     as_items,
     as_message,
     checked_size,
+    item_of,
+    size_of,
 )
+from woodpecker.streaming.client.write.byte_semaphore import Readiness
 from woodpecker.streaming.client.write.conditions import Condition, Reads, Since, condition_of
 from woodpecker.streaming.client.write.in_flight import NO_TXN
 from woodpecker.streaming.client.write.large import send_large
@@ -45,6 +48,7 @@ from woodpecker.streaming.core.write.producer_names import PRODUCER_MAX_CHARS, n
 from woodpecker.streaming.requests import Channel as ChannelInfo
 
 LEAST_KEEP_ALIVE_S, MOST_KEEP_ALIVE_S = 1.0, 60.0
+TURN_MS = 5.0  # how long loops of ``ready`` and ``submit`` keep other tasks waiting
 
 
 class Producer:
@@ -92,7 +96,14 @@ class Producer:
         self._session: ProducerSession | None = None
         self._is_closed = False
         self._submissions = env.senders.new_submissions()  # shared by all its partitions
-        # With several partitions, this returns the producer for a message's partition.
+        self._readiness = Readiness()  # likewise
+        self._turn_ends_ms = 0.0
+        self._now_ms = env.runtime.monotonic_ms
+        self._settings = settings = env.settings
+        # A message up to this size is not sent in pieces, and fits into a batch.
+        self._small_bytes = min(settings.chunk_from_bytes, settings.batch_max_bytes)
+        self._parts: list[Producer] = [self]
+        # If there is anything to choose or to check, this returns the producer for a message.
         self._route: Callable[[Item], Producer] | None = None
 
     def __repr__(self) -> str:
@@ -130,7 +141,7 @@ class Producer:
             raise InvalidRequest(f"channel {self._info.name!r}: {text}")
         session = self._lane.open(self._info.name, self._info.vcid, self._session_name)
         self._session, session.origin = session, origin_of(self._info)
-        session.submissions = self._submissions
+        session.submissions, session.room.readiness = self._submissions, self._readiness
         if self._queue_max_bytes is not None:
             session.limit_queue(self._queue_max_bytes)
         self._env.senders.add(session)
@@ -162,7 +173,7 @@ class Producer:
             await self._leave()
 
     async def _leave(self) -> None:
-        self._is_closed = True
+        self._is_closed = self._readiness.is_doubtful = True
         if self._session is not None:
             self._env.senders.discard(self._session)
             await self._lane.leave(self._session)
@@ -226,19 +237,18 @@ class Producer:
                 attribute ``outcome`` tells what is known about the message.
             Closed: The producer is not open, or has ended.
         """
-        message = self.message(payload, key, properties, type)
+        message = item_of(payload, key, properties, type)
         if unchanged_since is not ... or reads != ():
             return await self._send_if([message], None, unchanged_since, reads, ephemeral=ephemeral)
-        if self._route is not None and (other := self._route(message)) is not self:
-            return await other.send(message, ephemeral=ephemeral)
-        session = self.session
+        part = self if self._route is None else self._route(message)
+        session = part.session
         if self._is_large(message) and not ephemeral:
             message = as_message(message)
             message.check(self._env.settings)
             return await send_large(self._env, session, message)
         size_bytes, divided_by = self.check_batch([message]), session.divided_by
         await session.room.enter(size_bytes)
-        result = await self._put(
+        result = await part._put(  # noqa: SLF001  its own class
             [message], size_bytes, divided_by, is_open=True, ephemeral=ephemeral
         )
         assert not isinstance(result, list)
@@ -272,6 +282,9 @@ class Producer:
                 batch, len(batch), unchanged_since, reads, ephemeral=ephemeral
             )
             return written
+        return await self._send_batch(batch, ephemeral=ephemeral)
+
+    async def _send_batch(self, batch: list[Item], *, ephemeral: bool) -> list[Position]:
         session = self.session
         if not batch:
             return []
@@ -305,39 +318,40 @@ class Producer:
             InvalidRequest: The message is invalid or larger than 4 MiB. Use ``send`` for a larger
                 message.
         """
-        message = self.message(payload, key, properties, type)
-        if unchanged_since is not ... or reads != ():
-            part, condition = self._conditional([message], unchanged_since, reads)
-            return part._submit(message, condition)  # noqa: SLF001  its own class
-        if self._route is not None and (other := self._route(message)) is not self:
-            return other.submit(message)
-        session = self.session
-        session.check()
-        if isinstance(message, bytes) and (joined := session.join(message)) is not None:
-            return joined
-        if self._is_large(message):
-            raise InvalidRequest(
-                f"{as_message(message)!r} is too large to be submitted: use send()"
-            )
-        return self._submit(message)
+        message = item_of(payload, key, properties, type)
+        future = self.session.new_future()
+        self._submit(future, message, unchanged_since, reads)
+        return future
 
-    def _submit(self, message: Item, condition: Condition | None = None) -> asyncio.Future[Any]:
-        session = self.session
-        size_bytes = self.check_batch([message])
-        if condition is not None:
+    def _submit(
+        self, future: asyncio.Future[Any], message: Item, since: Since | EllipsisType, reads: Reads
+    ) -> None:
+        """Queue a message whose outcome is set on ``future``. The blocking API brings its own."""
+        part, condition = self, None
+        if since is not ... or reads != ():
+            part, condition = self._conditional([message], since, reads)
+        elif self._route is not None:
+            part = self._route(message)
+        session = part._session  # noqa: SLF001  its own class
+        if session is None or session.ended_by is not None:
+            session = part.session
             session.check()
+        size_bytes = size_of(message, self._settings)
+        if size_bytes > self._small_bytes:
+            if self._is_large(message):
+                text = f"{as_message(message)!r} is too large to be submitted: use send()"
+                raise InvalidRequest(text)
+            self.check_batch([message])
+        if condition is not None:
             size_bytes += condition.size_bytes
-        if not session.room.take_or_refuse(size_bytes):
+        room = session.room
+        if not (room.take(size_bytes) or room.take_promised(size_bytes)):
             if not self._submissions.is_blocking:
-                text = f"{session.room.taken_bytes} of {session.room.limit_bytes} bytes are queued"
+                text = f"{room.taken_bytes} of {room.limit_bytes} bytes are queued"
                 raise Overloaded(f"{session.what}: {text}; await ready(), then submit again")
             self._submissions.must_wait = True
-            session.room.overdraw(size_bytes)
-        future = self._put(
-            [message], size_bytes, session.divided_by, is_open=True, condition=condition
-        )
-        session.window.waiting[-1].is_submitted = True
-        return future
+            room.overdraw(size_bytes)
+        session.submit(future, message, size_bytes, condition)
 
     async def flush(self) -> None:
         """Wait until all queued messages are durable.
@@ -355,11 +369,29 @@ class Producer:
         """Wait until the queue has room. If the producer has ended, raise the reason.
 
         A ``submit`` directly after it never raises ``Overloaded``, whatever the message's size.
+        While there is room, it lets other tasks run only every 5 ms, so that batches fill up.
         """
-        session = self.session
-        await session.room.ready()
-        session.check()
-        session.room.promise()
+        if self._now_ms() >= (ends_ms := self._turn_ends_ms):
+            await self._env.runtime.sleep_ms(0)
+            # Tasks that have paused together share the next turn.
+            if self._turn_ends_ms == ends_ms:
+                self._turn_ends_ms = self._now_ms() + TURN_MS
+        if self._readiness.is_doubtful:
+            await self._wait_for_room()
+        self._readiness.is_promised = True
+
+    async def _wait_for_room(self) -> None:
+        """Wait until all partitions have had room, and no call waits in any."""
+        busy = [part for part in self._parts if not part.session.room.is_ready]
+        while busy:
+            for part in busy:
+                await part.session.room.ready()
+            # Other tasks have run since the first partitions were ready.
+            busy = [part for part in self._parts if part.session.room.is_contended]
+        sessions = [part.session for part in self._parts]
+        for session in sessions:
+            session.check()
+        self._readiness.is_doubtful = not all(session.room.is_ready for session in sessions)
 
     def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
         """Return a transaction, to use in ``async with``.
@@ -375,22 +407,6 @@ class Producer:
         return Transaction(self, keep_alive_s)
 
     # --- for transactions ---
-
-    def message(
-        self,
-        payload: Payload | Message,
-        key: Text | None,
-        properties: PropertyInput | None,
-        type_: str | None,
-    ) -> Item:
-        """Internal: combine the arguments of ``send`` into one message, or raise InvalidRequest."""
-        if not isinstance(payload, Message):
-            if type(payload) is bytes and (key, properties, type_) == (None, None, None):
-                return payload
-            return Message(payload, key=key, properties=properties, type=type_)
-        if key is not None or properties is not None or type_ is not None:
-            raise InvalidRequest("key, properties and type belong in the Message that is given")
-        return payload
 
     def check_batch(self, messages: list[Item]) -> int:
         """Internal: return the size of a batch, or raise InvalidRequest if it exceeds a limit."""
@@ -552,7 +568,7 @@ class Transaction:
         Raises:
             Aborted: The transaction was aborted. Run all of it again.
         """
-        message = self._producer.message(payload, key, properties, type)
+        message = item_of(payload, key, properties, type)
         await self._send([message])
 
     async def send_many(self, messages: Iterable[Payload | Message]) -> None:

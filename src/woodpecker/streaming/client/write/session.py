@@ -7,6 +7,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from enum import Enum, auto
+from functools import partial
+from itertools import count as count_from
+from itertools import repeat
 from typing import Any
 
 from woodpecker.base.runtime.senders import Submissions
@@ -20,9 +23,9 @@ from woodpecker.errors import (
 )
 from woodpecker.streaming.client.connection.failures import as_error, unknown, unwritten
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item, as_message
+from woodpecker.streaming.client.messages import Item, as_message
 from woodpecker.streaming.client.write.byte_semaphore import ByteSemaphore
-from woodpecker.streaming.client.write.conditions import conflict
+from woodpecker.streaming.client.write.conditions import Condition, conflict
 from woodpecker.streaming.client.write.dividing import divide
 from woodpecker.streaming.client.write.in_flight import IN_FLIGHT, NO_TXN, Draft, InFlightWindow
 from woodpecker.streaming.client.write.merging import MOST_BYTES, MergeLimits
@@ -77,12 +80,39 @@ class Waiter:
                 submissions.add_failed(self.future)
 
 
+class Submitted:
+    """The callers of ``submit`` for consecutive messages of a draft, from the index ``first`` on."""
+
+    __slots__ = ("_first", "futures")
+
+    def __init__(self, first: int) -> None:
+        self._first = first
+        self.futures: list[asyncio.Future[Result]] = []
+
+    def resolve(self, draft: Draft, ack: Ack, term: int, origin: PartitionId) -> None:
+        """Give each its position."""
+        seq, tick, count = ack.seq + self._first, ack.tick + self._first, len(self.futures)
+        found = positions(seq, tick, ack.low, term, count, origin=origin)
+        for future, position in zip(self.futures, found, strict=True):
+            if not future.done():
+                future.set_result(position)
+
+    def fail(self, error: WoodpeckerError, submissions: Submissions | None) -> None:
+        """Fail them all."""
+        for waiter in self.unmerged():
+            waiter.fail(error, submissions)
+
+    def unmerged(self) -> Iterator[Waiter]:
+        """Yield a waiter for each."""
+        return map(Waiter, self.futures, count_from(self._first), repeat(None))
+
+
 class Merged:
     """The waiters of a draft whose messages now begin at the index ``first`` of another."""
 
     __slots__ = ("_first", "_waiters")
 
-    def __init__(self, waiters: list[Waiter | Flush], first: int) -> None:
+    def __init__(self, waiters: list[Waiter | Submitted | Flush], first: int) -> None:
         self._waiters = waiters
         self._first = first
 
@@ -109,9 +139,9 @@ class Merged:
                 yield waiter
 
 
-def _unmerged(waiters: Sequence[Waiter | Merged | Flush]) -> Iterator[Waiter | Flush]:
+def _unmerged(waiters: Sequence[Waiter | Submitted | Merged | Flush]) -> Iterator[Waiter | Flush]:
     for waiter in waiters:
-        yield from waiter.unmerged() if isinstance(waiter, Merged) else (waiter,)
+        yield from waiter.unmerged() if isinstance(waiter, Merged | Submitted) else (waiter,)
 
 
 class Flush:
@@ -190,7 +220,7 @@ class ProducerSession:
         submissions: keeps the failures of ``submit``. Its producer replaces this with its own.
         divided_by: the number of partitions by which new calls divide their keys, or 0 [C961].
         on_outdated: tells its producer that the leader has refused that number.
-        queued_calls: counts the drafts that were queued, other than aborts.
+        queued_calls: counts the calls that were queued, other than aborts.
     """
 
     def __init__(
@@ -220,17 +250,16 @@ class ProducerSession:
         self.queued_calls = self.divided_by = 0
         self.on_outdated: Callable[[], object] = int
         self._follows_credit = True
-        self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.new_future: Callable[[], asyncio.Future[Any]]
+        # ``partial`` creates the future without the cost of a Python frame.
+        self.new_future = partial(asyncio.Future, loop=asyncio.get_running_loop())
+        self.opened: asyncio.Future[None] = self.new_future()
         self.ended_by: WoodpeckerError | None = None
         self.transactions: set[int] = set()  # the open transactions that have a batch
         self.attach_at_ms = 0.0
         self.asking: asyncio.Task[None] | None = None  # about its last commits, after it ended
         self.wake = wake
         self._env = env
-        limits = env.settings
-        self._join_bytes = min(
-            limits.message_max_bytes, limits.batch_max_bytes, limits.chunk_from_bytes
-        )
         self._next_txn = 0
         self._slots = asyncio.Semaphore(env.settings.transactions_per_session)
         self._ended_txns = 0
@@ -270,30 +299,38 @@ class ProducerSession:
 
     def put(self, draft: Draft, count: int | None = None) -> asyncio.Future[Result]:
         """Queue a draft. The future yields the position of its message, or ``count`` positions."""
-        future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[Result] = self.new_future()
         added = len(draft.messages)
+        tail = self._queue(draft)
+        tail.waiters.append(Waiter(future, len(tail.messages) - added, count))
+        return future
+
+    def submit(
+        self, future: asyncio.Future[Any], item: Item, size_bytes: int, condition: Condition | None
+    ) -> None:
+        """Queue a message whose bytes were acquired from ``room``. Raises: as ``draft``."""
+        tail = None if condition else self.window.open_for(size_bytes, self.divided_by)
+        if tail is None:
+            draft = self.draft([item], size_bytes)
+            draft.is_open, draft.divided_by = True, self.divided_by
+            draft.conditions = [(0, 1, condition)] if condition else None
+            tail = self._queue(draft)
+        else:
+            tail.messages.append(item)
+            tail.size_bytes += size_bytes
+            self.queued_calls += 1
+        waiters = tail.waiters
+        if not waiters or type(waiters[-1]) is not Submitted:
+            waiters.append(Submitted(len(tail.messages) - 1))
+            tail.is_submitted = True
+        waiters[-1].futures.append(future)
+
+    def _queue(self, draft: Draft) -> Draft:
+        """Queue a draft, and return it or the one that it has joined."""
         self.queued_calls += not draft.abort
         tail = self.window.put(draft)
-        first = len(tail.messages) - added
-        tail.waiters.append(Waiter(future, first, count))
         self.wake(self)
-        return future
-
-    def join(self, payload: bytes) -> asyncio.Future[Any] | None:
-        """Add a payload to the last queued draft, or return None if it needs a draft of its own.
-
-        This is the hot path.
-        """
-        size_bytes = len(payload) + MESSAGE_OVERHEAD_BYTES
-        tail = self.window.open_for(size_bytes)
-        if tail is None or size_bytes > self._join_bytes or not self.room.take(size_bytes):
-            return None
-        future: asyncio.Future[Any] = self.opened.get_loop().create_future()
-        tail.waiters.append(Waiter(future, len(tail.messages), None))
-        tail.messages.append(payload)
-        tail.size_bytes += size_bytes
-        tail.is_submitted = True
-        return future
+        return tail
 
     async def flush(self, *others: ProducerSession) -> None:
         """Wait for all drafts that these sessions have queued. Raises: the first error among them."""

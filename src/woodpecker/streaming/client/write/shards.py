@@ -7,7 +7,7 @@ from reprlib import repr as brief
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
-from woodpecker.streaming.client.messages import Item, Message, Payload, PropertyInput, Text
+from woodpecker.streaming.client.messages import Item
 from woodpecker.streaming.client.write.conditions import Condition, conflict
 from woodpecker.streaming.client.write.names import PartitionProducer
 from woodpecker.streaming.client.write.produce_stream import ProduceLane
@@ -30,23 +30,13 @@ class ShardProducer(PartitionProducer):
     ) -> None:  # fmt: skip
         super().__init__(env, lane, layout, name, queue_max_bytes)
         self._whole = whole
+        self._route = self._checked
 
-    def message(
-        self,
-        payload: Payload | Message,
-        key: Text | None,
-        properties: PropertyInput | None,
-        type_: str | None,
-    ) -> Item:
-        """See ``Producer``."""
-        # This is the hot path of ``submit``, and has no key to check.
-        if type(payload) is bytes and key is None and properties is None and type_ is None:
-            return payload
-        item = super().message(payload, key, properties, type_)
-        # A message that is sent in pieces does not pass ``check_batch``.
-        if self._is_large(item):
+    def _checked(self, item: Item) -> Producer:
+        """Return this producer as the one for a single message, unless its key has moved."""
+        if not isinstance(item, bytes):
             self._check_keys([item])
-        return item
+        return self
 
     def check_batch(self, messages: list[Item]) -> int:
         """See ``Producer``."""
@@ -54,6 +44,7 @@ class ShardProducer(PartitionProducer):
         return super().check_batch(messages)
 
     def _part_with(self, messages: list[Item], condition: Condition) -> Producer:
+        self._check_keys(messages)
         number, places, partitions = (
             self._layout.first_number,
             condition.places,

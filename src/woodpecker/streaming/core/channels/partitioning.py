@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from struct import Struct, unpack_from
 
 _MIX = 0x5BD1E995
 _SEED = 0x9747B28C
 _WORD = 0xFFFFFFFF
+_UNPACK = [Struct(f"<{count}I").unpack_from for count in range(32)]  # the words of a usual key
 
 
 def partition_of(key: bytes, count: int) -> int:
@@ -28,13 +30,12 @@ def moved_to(key: bytes, number: int, earlier_counts: Iterable[int], count: int)
 
 def murmur2(data: bytes) -> int:
     """The hash that partitions are chosen by, 32 bits."""
-    found = _SEED ^ len(data)
-    whole = len(data) & ~3
-    for at in range(0, whole, 4):
-        word = int.from_bytes(data[at : at + 4], "little") * _MIX & _WORD
-        word = (word ^ word >> 24) * _MIX & _WORD
-        found = found * _MIX & _WORD ^ word
-    if whole < len(data):
-        found = (found ^ int.from_bytes(data[whole:], "little")) * _MIX & _WORD
+    size = len(data)
+    found, count = _SEED ^ size, size >> 2
+    for word in _UNPACK[count](data) if count < len(_UNPACK) else unpack_from(f"<{count}I", data):
+        mixed = word * _MIX & _WORD
+        found = (found * _MIX ^ (mixed ^ mixed >> 24) * _MIX) & _WORD
+    if size & 3:
+        found = (found ^ int.from_bytes(data[size & ~3 :], "little")) * _MIX & _WORD
     found = (found ^ found >> 13) * _MIX & _WORD
     return found ^ found >> 15
