@@ -265,11 +265,10 @@ class CursorModel(Model[State]):
 
     def _acks(self, holder: Holder, messages: list[Position]) -> Acks:
         acks = Acks(done=holder.start, ranges=holder.ranges)
-        for place in range(holder.got):
-            acks.delivered(messages[place])
+        acks.delivered([(p.seq, p.index, p.tick, p.low, p.term) for p in messages[: holder.got]])
         for place in range(holder.got):
             if holder.acked & (1 << place):
-                acks.ack(messages[place])
+                acks.ack((messages[place].seq, messages[place].index))
         return acks
 
     def _commit(

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 from typing import NamedTuple
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
@@ -35,7 +36,7 @@ from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import Turns, Wakeup
 from woodpecker.streaming.core.channels.growth import Cuts, count_at
 from woodpecker.streaming.core.channels.modes import is_restored
-from woodpecker.streaming.core.subscriptions.acks import Acks
+from woodpecker.streaming.core.subscriptions.acks import Acks, Key, Place
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import CommitCursor, CursorState, OpenCursor
@@ -49,6 +50,7 @@ IDLE_COMMIT_MS = (
     30_000.0  # of a position that moved by itself: it only frees what is kept for the cursor
 )
 
+_place_of: Callable[[Message], Place] = attrgetter("_seq", "_index", "tick", "_low", "_term")
 _log = logging.getLogger("woodpecker.streaming")
 
 
@@ -209,18 +211,12 @@ class PartitionSubscription:
 
     def _take(self, acks: Acks, messages: list[Message], at: Position) -> list[Message]:
         """All of a delivery count as handed out at once, so no Progress behind them passes one."""
-        fresh = []
-        for message in messages:
-            if message.is_ephemeral:
-                fresh.append(message)
-                continue
-            position = message.position
-            if not acks.is_known(position):
-                fresh.append(message)
-            acks.delivered(position)
+        stored = [_place_of(message) for message in messages if not message.is_ephemeral]
+        if known := acks.delivered(stored):
+            messages = [message for message in messages if _place_of(message) not in known]
         acks.progress(at)
         self._moved(acks)
-        return fresh
+        return messages
 
     def _changed(self) -> None:
         """Something came for the consumer: a position without messages counts even if nobody iterates."""
@@ -233,12 +229,32 @@ class PartitionSubscription:
 
     # --- acknowledging ---
 
+    def plain_key(self, message: Message | Position) -> Key | None:
+        """Return the key of a message that can certainly be acknowledged. Any thread may call it."""
+        if isinstance(message, Message):
+            key = message._seq, message._index  # noqa: SLF001  a position costs more than the rest
+        else:
+            key = message.seq, message.index
+        acks, origin = self._acks, getattr(message, "_origin", None)
+        is_plain = (
+            acks is not None
+            and self._error is None
+            and (0, 0) <= key < acks.limit
+            and (origin is None or origin.vcid == self._info.vcid)
+        )
+        return key if is_plain else None
+
     def acknowledge(self, message: Message | Position, *, is_through: bool) -> None:
         """Acknowledge one message, or with ``is_through`` all up to it."""
+        if key := self.plain_key(message) or self._checked_key(message):
+            self.record(key, is_through)
+
+    def _checked_key(self, message: Message | Position) -> Key | None:
+        """Raise why a message cannot be acknowledged. Return None if it needs no acknowledgement."""
         acks, _ = self._opened
         self.check()
         if isinstance(message, Message) and message.is_ephemeral:
-            return
+            return None
         position = message if isinstance(message, Position) else message.position
         if (origin := position.origin) is not None and origin.vcid not in (0, self._info.vcid):
             # A restored channel has its original's messages, with the same seqs and ticks.
@@ -247,14 +263,19 @@ class PartitionSubscription:
             )
             if not (may_be_original and (position < acks.done or acks.awaits(position))):
                 raise InvalidRequest(origin.differs_from(self._info.name))
-        try:
-            if is_through:
-                acks.ack_through(position)
-            else:
-                acks.ack(position)
-        except KeyError:
+        if (key := (position.seq, position.index)) >= acks.limit:
             text = f"{position} was not delivered by subscription {self.name!r} since it was opened"
-            raise InvalidRequest(text) from None
+            raise InvalidRequest(text)
+        return key
+
+    def record(self, key: Key, is_through: bool) -> None:  # noqa: FBT001  it can be deferred
+        """Count an acknowledgement that has been checked."""
+        acks = self._acks
+        assert acks is not None
+        if is_through:
+            acks.ack_through(key)
+        else:
+            acks.ack(key)
         self._count += 1
         if self._count in (1, COMMIT_COUNT):
             self._wakeup.wake()
@@ -264,11 +285,13 @@ class PartitionSubscription:
         if self._is_full and not acks.is_full:
             self._is_full = False
             self._wake()
+        if not self._waiting:
+            return
         done = acks.done
         for position, future in self._waiting:
             if position < done and not future.done():
                 future.set_result(None)
-        if self._waiting and not acks.outstanding and done != self._asked_at:
+        if not acks.outstanding and done != self._asked_at:
             # Only the leader knows that nothing lies between the last message and the awaited position.
             self._asked_at = done
             self._opened[1].ask_progress()

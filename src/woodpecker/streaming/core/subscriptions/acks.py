@@ -9,21 +9,18 @@ oldest such message, or else the position that deliveries and ``Progress`` frame
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections import OrderedDict
-from dataclasses import replace
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
 
-from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.values import Position
 
 Range = tuple[Position, Position]  # first, last message; inclusive
+# Tuples stand for positions here, because they are several times cheaper to make and to compare.
+Place = tuple[int, int, int, int, int]  # all fields of a position
+Key = tuple[int, int]  # its seq and index, which sort directly before its place
 
-
-@dataclass(slots=True)
-class _Message:
-    number: int  # counts the deliveries
-    position: Position
-    is_acked: bool
+_WAITING, _ACKED = 0, 1
+_RUN_START = bytes([_WAITING, _ACKED])
 
 
 class Acks:
@@ -31,6 +28,7 @@ class Acks:
 
     Attributes:
         outstanding: messages handed out and not acknowledged.
+        limit: all messages below it were delivered. It only rises, so any thread may read it.
     """
 
     def __init__(self, *, done: Position, ranges: tuple[Range, ...] = (), most: int = 1000) -> None:
@@ -38,12 +36,11 @@ class Acks:
         self.outstanding = 0
         self._most = most
         self._stored_ranges = ranges  # acknowledged by earlier consumers
-        self._reached = done  # all below it was delivered
-        # By number, from the oldest unacknowledged one on.
-        self._messages: OrderedDict[int, _Message] = OrderedDict()
-        self._waiting: OrderedDict[Position, _Message] = OrderedDict()  # not acknowledged
-        self._number = 0  # of the next delivery
-        self._runs = 0  # the number of runs of acknowledged messages in ``_messages``
+        self._reach(done)
+        self._places: list[Place] = []  # of the delivered messages, in order
+        self._states = bytearray()  # of each of them
+        self._oldest = 0  # the index of the first one that waits, or else their number
+        self._runs = 0  # the number of runs of acknowledged messages above that one
 
     def is_known(self, position: Position) -> bool:
         """Whether an earlier consumer has acknowledged the message.
@@ -53,85 +50,91 @@ class Acks:
         at = bisect_right(self._stored_ranges, position, key=_first) - 1
         return at >= 0 and position <= self._stored_ranges[at][1]
 
-    def delivered(self, position: Position) -> None:
-        """Record the stream's next message. If it ``is_known``, it counts as acknowledged."""
-        message = _Message(self._number, position, is_acked=False)
-        self._messages[self._number] = message
-        self._number += 1
-        self._waiting[position] = message
-        self.outstanding += 1
-        self._reached = replace(position, index=position.index + 1)
-        if self.is_known(position):
-            self._mark_acked(message)
-            self._drop_acked_prefix()
+    def delivered(self, places: Sequence[Place]) -> set[Place]:
+        """Record the stream's next messages. Return the known ones, which count as acknowledged."""
+        if not places:
+            return set()
+        ranges, start = self._stored_ranges, len(self._places)
+        may_be_known = bool(ranges) and self._reached <= ranges[-1][1]
+        self._places += places
+        self._states += bytes(len(places))
+        self.outstanding += len(places)
+        seq, index, *rest = places[-1]
+        self._reach(Position(seq, index + 1, *rest))
+        if not may_be_known:
+            return set()
+        known = {place for place in places if self.is_known(Position(*place))}
+        for at, place in enumerate(places, start):
+            if place in known:
+                self._mark_acked(at)
+        self._drop_acked_prefix()
+        return known
 
     def awaits(self, position: Position) -> bool:
         """Return whether a message with this position and this tick is outstanding."""
-        message = self._waiting.get(position)
-        return message is not None and message.position.tick == position.tick
+        at = self._find_waiting((position.seq, position.index))
+        return at is not None and self._places[at][2] == position.tick
 
-    def ack(self, position: Position) -> None:
-        """Acknowledge one message. A repeat is harmless.
-
-        Raises: KeyError: this consumer has not reached the message.
-        """
-        if position >= self._reached:
-            raise KeyError(position)
-        message = self._waiting.get(position)
-        if message is not None:
-            self._mark_acked(message)
+    def ack(self, key: Key) -> None:
+        """Acknowledge one message. A repeat is harmless, and one beyond ``limit`` has no effect."""
+        if (at := self._find_waiting(key)) is not None:
+            self._mark_acked(at)
             self._drop_acked_prefix()
 
-    def ack_through(self, position: Position) -> None:
-        """Acknowledge a message and all that were handed out before it.
-
-        Raises: KeyError: this consumer has not reached the message.
-        """
-        if position >= self._reached:
-            raise KeyError(position)
-        for message in list(self._waiting.values()):
-            if message.position > position:
-                break
-            self._mark_acked(message)
+    def ack_through(self, key: Key) -> None:
+        """Acknowledge a message and all that were handed out before it."""
+        states, oldest = self._states, self._oldest
+        end = bisect_left(self._places, (key[0], key[1] + 1), oldest)
+        self._oldest = self._next_waiting(end)
+        self.outstanding -= states.count(_WAITING, oldest, end)
+        self._runs -= states.count(_RUN_START, oldest, self._oldest)
         self._drop_acked_prefix()
 
     def progress(self, position: Position) -> None:
         """Record that the stream has no further message for this consumer below ``position``."""
-        self._reached = max(self._reached, position)
+        if (position.seq, position.index) > self.limit:
+            self._reach(position)
 
-    def _mark_acked(self, message: _Message) -> None:
-        del self._waiting[message.position]
-        message.is_acked = True
+    def _reach(self, position: Position) -> None:
+        self._reached = position
+        self.limit: Key = position.seq, position.index
+
+    def _find_waiting(self, key: Key) -> int | None:
+        places, at = self._places, self._oldest
+        # Most programs acknowledge in order.
+        if at < len(places) and places[at][:2] == key:
+            return at
+        at = bisect_left(places, key, at)
+        is_there = at < len(places) and places[at][:2] == key
+        return at if is_there and self._states[at] == _WAITING else None
+
+    def _mark_acked(self, at: int) -> None:
+        states = self._states
+        states[at] = _ACKED
         self.outstanding -= 1
-        self._runs += 1 - self._is_acked(message.number - 1) - self._is_acked(message.number + 1)
+        joins_next = at + 1 < len(states) and states[at + 1]
+        if at != self._oldest:
+            self._runs += 1 - states[at - 1] - joins_next
+        elif joins_next:
+            self._runs -= 1
+            self._oldest = self._next_waiting(at)
+        else:
+            self._oldest = at + 1
 
-    def _is_acked(self, number: int) -> bool:
-        message = self._messages.get(number)
-        return message is not None and message.is_acked
+    def _next_waiting(self, start: int) -> int:
+        found = self._states.find(_WAITING, start)
+        return len(self._states) if found < 0 else found
 
     def _drop_acked_prefix(self) -> None:
-        """Drop the acknowledged messages below the oldest outstanding one."""
-        oldest = next(iter(self._waiting.values()), None)
-        until = self._number if oldest is None else oldest.number
-        gone = [number for number in self._acked_prefix() if number < until]
-        self._runs -= bool(gone)
-        for number in gone:
-            del self._messages[number]
-
-    def _acked_prefix(self) -> list[int]:
-        """Numbers of the acknowledged messages before the oldest outstanding one."""
-        found = []
-        for number, message in self._messages.items():
-            if not message.is_acked:
-                break
-            found.append(number)
-        return found
+        # Waiting for half of them keeps the cost for each message constant.
+        if self._oldest * 2 >= len(self._places):
+            del self._places[: self._oldest], self._states[: self._oldest]
+            self._oldest = 0
 
     @property
     def done(self) -> Position:
         """The position below which every message is acknowledged, including its ``low``."""
-        oldest = next(iter(self._waiting.values()), None)
-        return self._reached if oldest is None else oldest.position
+        return Position(*self._places[self._oldest]) if self.outstanding else self._reached
 
     @property
     def ranges(self) -> tuple[Range, ...]:
@@ -140,12 +143,11 @@ class Acks:
         If there are more than a record can store, these are the lowest. The messages of the other
         ranges are delivered again to the next consumer.
         """
+        places, states, end = self._places, self._states, self._oldest
         found: list[Range] = []
-        for message in self._messages.values():
-            if message.is_acked:
-                is_next = self._is_acked(message.number - 1)
-                first = found.pop()[0] if is_next else message.position
-                found.append((first, message.position))
+        while len(found) < self._most and (first := states.find(_ACKED, end)) >= 0:
+            end = self._next_waiting(first)
+            found.append((Position(*places[first]), Position(*places[end - 1])))
         return (*found, *self._ranges_ahead())[: self._most]
 
     def _ranges_ahead(self) -> list[Range]:
