@@ -195,6 +195,7 @@ class AssignmentServer(Protocol):
 PART_REQUESTS: Sequence[type[Request[Any]]] = (part_requests.PutPart, part_requests.GetPart)
 HANDLER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.GetReadPoint,
+    requests.GetReadPoints,
     requests.DescribeTransaction,
     work_frames.OpenShared,
     requests.OpenCursor,

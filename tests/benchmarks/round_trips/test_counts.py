@@ -129,7 +129,7 @@ COUNTS = {
     "Consumption.positions": (4, 4, 4),
     "BatchConsumption.positions": (4, 4, 4),
     "ChannelReplica.open": (12, 14, 14),
-    "ChannelReplica.catch_up": (1, 2, 2),
+    "ChannelReplica.catch_up": (1, 1, 2),
     "ChannelReplica.snapshot": (10, 16, OTHER_HOLDS),
     "ChannelReplica.transact": (1, 1, 2),
     "Subscription.catch_up": (3, 6, 7),

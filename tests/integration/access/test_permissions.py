@@ -151,6 +151,10 @@ def of_channel(kind, /, **fields):
     )
 
 
+def read_points(service):
+    return requests.GetReadPoints(partitions=[of_channel(requests.GetReadPoint)(service)])
+
+
 def has_topic(reply):
     return TOPIC in [channel.name for channel in reply.channels]
 
@@ -352,6 +356,7 @@ GRPC = {
     "Locate": (ANY_GRANT, fixed(locate(TOPIC), has_topic)),
     "ListChannels": (ANY_GRANT, fixed(requests.ListChannels(), has_topic)),
     "GetReadPoint": (ANY_GRANT, unary(of_channel(requests.GetReadPoint))),
+    "GetReadPoints": (ANY_GRANT, unary(read_points, lambda reply: bool(reply.points))),
     "DescribeTransaction": (ANY_USER, fixed(requests.DescribeTransaction(**TRANSACTION))),
     "ScopeSubscription": (READ, unary(scope_subscription)),
     "OpenCursor": (READ, unary(open_cursor)),

@@ -438,6 +438,10 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         ),
     ),
     (
+        requests.GetReadPoints(partitions=[requests.GetReadPoint(pchannel="p0", vcid=5)]),
+        requests.ReadPoints(points={5: requests.ReadPoint(position=PLACE)}),
+    ),
+    (
         requests.DescribeTransaction(pchannel="p0", producer="b", epoch=1, txn_number=2),
         requests.TransactionState(state="committed", position=PLACE, reason="r"),
     ),

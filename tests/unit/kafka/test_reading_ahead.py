@@ -16,7 +16,7 @@ from woodpecker.errors import Unavailable
 from woodpecker.streaming import standalone
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.read import slices
-from woodpecker.streaming.node.unary_requests import read_point
+from woodpecker.streaming.node.read_points import read_point
 from woodpecker.streaming.requests import GetReadPoint
 
 BATCHES, CHUNK_BYTES = 512, 32 << 10

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
-from woodpecker.base.runtime.waves import in_waves
+from woodpecker.base.runtime.waves import both, in_waves
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming.client.connection.calls import (
     ask_coordinator,
@@ -21,6 +21,8 @@ from woodpecker.streaming.client.connection.calls import (
 )
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.locating import partitions_of
+from woodpecker.streaming.client.read_points import read_point, read_points
+from woodpecker.streaming.core.channels.growth import last_count
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.values import (
     NO_STOP,
@@ -34,7 +36,6 @@ from woodpecker.streaming.core.values import (
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import (
     Channels,
-    GetReadPoint,
     Locate,
     ReadPoint,
     Request,
@@ -131,18 +132,31 @@ class Layout:
 
     async def read_point(self, info: ChannelInfo) -> ReadPoint:
         """Ask the leader of a partition how far it has acknowledged. Raises: as ``current``."""
-        pchannel = self._env.routing.holder(info.pchannel, info.vcid)
-        request = GetReadPoint(pchannel=pchannel, vcid=info.vcid)
-        return await ask_owner(self._env, pchannel, request, f"read point of channel {info.name!r}")
+        return await read_point(self._env, info)
 
     async def ask_leader(self, info: ChannelInfo, request: Request[Reply], what: str) -> Reply:
         """Send a request that changes nothing to a partition's leader. Raises: as ``current``."""
         return await ask_owner(self._env, info.pchannel, request, f"{what} of {info.name!r}")
 
-    async def read_points(self) -> list[Position]:
-        """Return a read point of each partition that exists now. Raises: as ``current``."""
-        points = await in_waves(self.read_point, await self.current(), REFRESHES_AT_ONCE)
-        return [point.position for point in points]
+    async def read_points(self, *, confirms: bool = False) -> list[ReadPoint]:
+        """Return a read point of each partition that exists now. Raises: as ``current``.
+
+        The coordinator is asked for added partitions only if the points cannot rule them out. A
+        partition is added only after all others have been cut [C960].
+
+        Args:
+            confirms: wait for a coordinator then, as ``confirmed`` does.
+        """
+        asking = read_points(self._env, self.partitions)
+        if self.sees_growth_coming or not self.is_whole:
+            points = await asking
+        else:
+            points, _ = await both(asking, self.confirmed() if confirms else self.current())
+        if any(last_count(point.cuts) > len(self.partitions) for point in points):
+            await self.confirmed()
+        while len(points) < len(self.partitions):
+            points += await read_points(self._env, self.partitions[len(points) :])
+        return points
 
     async def index_of(self, position: Position) -> int:
         """Return which of the partitions has the number that a position names.

@@ -67,6 +67,7 @@ from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.backlogs import measure_backlog
 from woodpecker.streaming.node.read.consume_stream import ConsumeStream, as_foreign
 from woodpecker.streaming.node.read.tail import TailBudget
+from woodpecker.streaming.node.read_points import read_point, read_points
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.relay import Relay
 from woodpecker.streaming.node.restored_groups import restore_group, restore_share_group
@@ -85,7 +86,6 @@ from woodpecker.streaming.node.unary_requests import (
     committed,
     configure_share_group,
     pause_log,
-    read_point,
     roll,
 )
 from woodpecker.streaming.node.write.frame_memory import FrameReservation
@@ -508,6 +508,8 @@ class StreamingNode:
                 return self._assign(request)
             case requests.Release():
                 return self._release(request)
+            case requests.GetReadPoints():
+                return await read_points(self.leader_of, request)
             case PutPart() | GetPart():
                 return await self._parts.answer(request)
             case SplitLog():

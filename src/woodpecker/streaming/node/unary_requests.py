@@ -1,9 +1,4 @@
-"""A leader's unary requests: read points, pauses, settings, states, offsets and control records.
-
-A read point is the acknowledged end of the log. It is returned only after a proof of ownership that
-began after the request arrived [C30], because a replaced leader does not know what its successor
-has acknowledged.
-"""
+"""A leader's unary requests: pauses, settings, states, offsets and control records."""
 
 from __future__ import annotations
 
@@ -17,7 +12,6 @@ from woodpecker.streaming.codec.broadcast_origin import with_origin
 from woodpecker.streaming.codec.policy import decode_policy
 from woodpecker.streaming.core.access.quotas import CHECK_QUOTA
 from woodpecker.streaming.core.access.shares import Writer
-from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.backup.cut import LONG_PAUSE_MS
 from woodpecker.streaming.core.batch_meta import (
     BatchMeta,
@@ -48,48 +42,15 @@ from woodpecker.streaming.core.write.orders import (
 from woodpecker.streaming.core.write.ticks import ALIGN_TICKS
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.holders import check_holds
-from woodpecker.streaming.node.journal_proofs import prove_read_point
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.starting import invalid
 from woodpecker.streaming.node.read.log_batch import size_of
 from woodpecker.streaming.node.read.moving_starts import trim
-from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.node.sequencer import refusal_of
 from woodpecker.streaming.requests.backup import ConfirmedEnd, PauseLog
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ShareGroupSettings
 
 _BROADCASTS = Writer("broadcasts")  # together they get the share of one client
-
-
-async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> requests.ReadPoint:
-    """Return the acknowledged end, after proving that no other leader has acknowledged more.
-
-    Raises: Refused (MOVED, GONE, UNAVAILABLE).
-    """
-    channel = await channel_of(leader, request.vcid)
-    position = leader.position
-    stable = await stable_position(leader, request.vcid)
-    await prove_read_point(leader)
-    read_bytes, own_bytes = leader.runs.used_bytes.get(request.vcid, (0, 0))
-    # Slices hold nothing but the channel's own messages.
-    sliced = leader.slices.read_bytes[request.vcid]
-    read_bytes, own_bytes = read_bytes + sliced, own_bytes + sliced
-    fold = leader.sequencer.fold
-    archive = fold.archives.of(request.vcid)
-    clean = archive.at_offset(archive.clean_offset)
-    return requests.ReadPoint(
-        position=position,
-        read_bytes=read_bytes,
-        own_bytes=own_bytes,
-        stable=stable,
-        stored_bytes=occupied_bytes(fold, request.vcid, earliest=leader.earliest),
-        archived_bytes=archive.content_bytes,
-        created_tick=channel.tick,
-        tombstones_end=Position(*archive.tombstones_end) if any(archive.tombstones_end) else None,
-        clean_end=Position(archive.slices[clean - 1].end_seq) if clean else None,
-        originals=leader.history.originals_of(request.vcid),
-        cuts=[cut for cut in fold.growths.of(request.vcid) if cut.seq < position.seq],
-    )
 
 
 async def roll(leader: PchannelLeader, _request: requests.Roll) -> requests.Done:

@@ -62,9 +62,11 @@ from woodpecker.streaming.requests.partitions import (
     DescribeTransaction,
     GetCommitted,
     GetReadPoint,
+    GetReadPoints,
     ListCursors,
     OpenCursor,
     ReadPoint,
+    ReadPoints,
     TransactionState,
 )
 from woodpecker.streaming.requests.queues import (
@@ -110,6 +112,7 @@ __all__ = [
     "GetBroadcast",
     "GetCommitted",
     "GetReadPoint",
+    "GetReadPoints",
     "ListBroadcasts",
     "ListChannels",
     "ListCursors",
@@ -127,6 +130,7 @@ __all__ = [
     "Reach",
     "Reached",
     "ReadPoint",
+    "ReadPoints",
     "Release",
     "RemoveQueue",
     "Request",

@@ -11,6 +11,8 @@ from woodpecker.streaming.core.values import ANYTHING, GrowthCut, Position, Star
 from woodpecker.streaming.requests.base import Done, Request
 from woodpecker.streaming.requests.holds import ReplicaHold
 
+MOST_READ_POINTS = 256  # of one request
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetReadPoint(Request["ReadPoint"]):
@@ -42,6 +44,20 @@ class ReadPoint:
     # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
     originals: dict[int, int] = field(default_factory=dict)
     cuts: Sequence[GrowthCut] = ()  # those before ``position``
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetReadPoints(Request["ReadPoints"]):
+    """-> ReadPoints. Of partitions in any logs of one node."""
+
+    partitions: Sequence[GetReadPoint]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadPoints:
+    """By vcid. It lacks the partitions for which ``GetReadPoint`` would be refused or forwarded."""
+
+    points: dict[int, ReadPoint] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

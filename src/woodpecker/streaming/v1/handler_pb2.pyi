@@ -556,6 +556,25 @@ class ReadPoint(_message.Message):
     cuts: _containers.RepeatedCompositeFieldContainer[_values_pb2.GrowthCut]
     def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ...) -> None: ...
 
+class GetReadPointsRequest(_message.Message):
+    __slots__ = ("partitions",)
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    partitions: _containers.RepeatedCompositeFieldContainer[GetReadPointRequest]
+    def __init__(self, partitions: _Optional[_Iterable[_Union[GetReadPointRequest, _Mapping]]] = ...) -> None: ...
+
+class ReadPoints(_message.Message):
+    __slots__ = ("points",)
+    class PointsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: ReadPoint
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[ReadPoint, _Mapping]] = ...) -> None: ...
+    POINTS_FIELD_NUMBER: _ClassVar[int]
+    points: _containers.MessageMap[int, ReadPoint]
+    def __init__(self, points: _Optional[_Mapping[int, ReadPoint]] = ...) -> None: ...
+
 class DescribeTransactionRequest(_message.Message):
     __slots__ = ("pchannel", "producer", "epoch", "txn_number", "vcid")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]

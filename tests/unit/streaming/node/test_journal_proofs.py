@@ -93,7 +93,7 @@ async def test_a_read_point_waits_for_no_request_to_the_store(calls, silent) -> 
         assert await trips(member, calls) == 0
 
 
-@pytest.mark.parametrize(("mode", "expected"), [("quorum", 0), ("object", 2)])
+@pytest.mark.parametrize(("mode", "expected"), [("quorum", 0), ("object", 1)])
 @on_virtual_time
 async def test_the_round_trips_of_catch_up_on_a_distant_bucket(mode, expected) -> None:
     async with a_fleet(*JOURNALS) as fleet:

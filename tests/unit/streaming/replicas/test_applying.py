@@ -94,20 +94,20 @@ async def test_ephemeral_messages_are_no_part_of_the_state():
 
 @on_virtual_time
 async def test_concurrent_calls_share_their_requests_and_a_recent_call_saves_them(monkeypatch):
-    asked, read_point = [], Layout.read_point
-    monkeypatch.setattr(Layout, "read_point", lambda *a: asked.append(1) or read_point(*a))
+    asked, ask = [], Layout.read_points
+    monkeypatch.setattr(Layout, "read_points", lambda *a, **k: asked.append(1) or ask(*a, **k))
     async with database() as db, db.rows.replica((state := Rows()).apply) as replica:
         await write_round(db, "a")
         asked.clear()
         await asyncio.gather(*(replica.catch_up() for _ in range(50)))
-        assert (len(asked), len(state.seen)) == (2, 2)
+        assert (len(asked), len(state.seen)) == (1, 2)
         await asyncio.sleep(1.5)
         await replica.catch_up(max_age_s=2)
-        assert len(asked) == 2
+        assert len(asked) == 1
         await asyncio.sleep(1)
         await replica.catch_up(max_age_s=2)
         await replica.catch_up(max_age_s=0)
-        assert len(asked) == 6
+        assert len(asked) == 3
 
 
 @on_virtual_time
@@ -377,7 +377,7 @@ async def test_an_added_partition_takes_part_in_later_barriers_and_then_stops_wa
         async with db.rows.replica((late := Rows()).apply):
             for state in (live, late):
                 assert [text[0] for text in state.seen] == [*"XaaaaYbbbb"]
-        monkeypatch.setattr(Layout, "read_point", None)
+        monkeypatch.setattr(Layout, "read_points", None)
         await replica.wait_for(await send(db.rows.partition(3), "c"))
 
 

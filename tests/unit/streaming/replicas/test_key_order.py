@@ -199,7 +199,7 @@ async def test_a_merge_keeps_batches_whole_and_lists_long():
 async def test_a_merge_asks_for_no_read_points(monkeypatch):
     async with database() as db, db.rows.replica(Rows().apply) as replica:
         await db.client.alter_channel("rows", partitions=3)
-        monkeypatch.setattr(Layout, "read_point", None)
+        monkeypatch.setattr(Layout, "read_points", None)
         await replica.wait_for(await put(db.rows, b"7", "a"))
 
 

@@ -35,6 +35,7 @@ async def ask_owner(
     *,
     changes: bool = False,
     vcid: int = 0,
+    spent_ms: float = 0,
 ) -> Reply:
     """Ask whoever owns ``pchannel``. ``changes``: doing it twice is no harm, but it does something.
 
@@ -43,6 +44,7 @@ async def ask_owner(
     Args:
         request: or what makes it for the owner that is asked.
         vcid: the partition, if the request has no field that names it.
+        spent_ms: how much of the client's timeout the caller has used up.
     Raises: what ``failures.as_error`` makes of refusals; Unavailable, OutcomeUnknown: no answer in time.
     """
     route = Route(env.routing, env.runtime, pchannel, getattr(request, "vcid", vcid))
@@ -59,7 +61,7 @@ async def ask_owner(
             route.failed(entry, error.refusal)
             raise
 
-    return await question.until_answered(once)
+    return await question.until_answered(once, spent_ms)
 
 
 async def ask_coordinator(
@@ -141,11 +143,13 @@ class _Question(Generic[Reply]):
             self._is_unknown = self._is_unknown or error.refusal.kind is ErrorCode.UNKNOWN
             raise
 
-    async def until_answered(self, once: Callable[[], Awaitable[Reply]]) -> Reply:
+    async def until_answered(
+        self, once: Callable[[], Awaitable[Reply]], spent_ms: float = 0
+    ) -> Reply:
         """Call ``once`` until it gives the reply. Raises: as ``ask_owner``."""
         met: Refusal | None = None
         try:
-            async with asyncio.timeout(self._env.timeout_ms / 1000):
+            async with asyncio.timeout((self._env.timeout_ms - spent_ms) / 1000):
                 while True:
                     try:
                         return await once()

@@ -38,7 +38,7 @@ async def catch_up(
     try:
         async with asyncio.timeout(timeout_s):
             if point is None:
-                points = dict(enumerate(await layout.read_points()))
+                points = {at: end.position for at, end in enumerate(await layout.read_points())}
             else:
                 points = {await layout.index_of(point): point}
             waits_for = "check that another task or thread is reading, or raise timeout_s"

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 from woodpecker.base.runtime.shared import SharedQuestions
-from woodpecker.base.runtime.waves import in_pool, together
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import InvalidRequest, OutOfRange
 from woodpecker.log.rules.channel_snapshots import NOTHING, SnapshotPosition
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -172,17 +172,7 @@ class ReplicaProgress:
     # --- asking the leaders ---
 
     async def _ask_read_points(self, _: None) -> list[ReadPoint]:
-        """Ask the coordinator for added partitions, and the known leaders at the same time."""
-        layout = self.layout
-        ask = partial(in_pool, layout.read_point, most=REFRESHES_AT_ONCE)
-        points: list[ReadPoint] = []
-
-        async def ask_leaders() -> None:
-            points.extend(await ask(layout.partitions))
-
-        await together(lambda work: work(), (ask_leaders, layout.confirmed))
-        while len(points) < len(layout.partitions):
-            points += await ask(layout.partitions[len(points) :])
+        points = await self.layout.read_points(confirms=True)
         self._created_ticks += [point.created_tick for point in points[len(self._created_ticks) :]]
         return points
 

@@ -312,6 +312,12 @@ class PartitionSubscription:
         is_behind_one = done.index > 0 and not acks.outstanding  # that one is done with, too
         return 0 if tail is None else max(0, tail.seq - done.seq - is_behind_one)
 
+    def hurry(self, point: Position) -> None:
+        """Ask the leader to report its progress, unless all before a read point is acknowledged."""
+        acks, deliveries = self._opened
+        if acks.done < point:
+            deliveries.ask_progress()
+
     async def wait_until(self, position: Position) -> None:
         """Wait until everything up to and including ``position`` is acknowledged."""
         acks, deliveries = self._opened

@@ -341,6 +341,9 @@ class Subscription:
         await catch_up(self._layout, point, timeout_s, self._reach)
 
     async def _reach(self, points: Mapping[int, Position]) -> None:
+        # Otherwise each idle partition would take a round trip of its own.
+        for index, point in points.items():
+            (await self._open_part(index)).hurry(point)
         for index, point in points.items():
             # A read point excludes the message at its position, and ``wait_until`` includes it.
             last = Position(point.seq, point.index - 1, term=point.term).of(point.origin)

@@ -1,0 +1,75 @@
+"""Gets the read points of many partitions with one request for each member."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from woodpecker.base.runtime.waves import in_pool
+from woodpecker.streaming.client.connection.calls import ask_owner
+from woodpecker.streaming.client.connection.routing import Route
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.requests import Channel, GetReadPoint, GetReadPoints, ReadPoint
+from woodpecker.streaming.requests.partitions import MOST_READ_POINTS
+
+REQUESTS_AT_ONCE = 64
+
+
+async def read_point(env: Environment, info: Channel, *, spent_ms: float = 0) -> ReadPoint:
+    """Ask the leader of a partition how far it has acknowledged.
+
+    Raises: Unavailable, NotFound, Closed.
+    """
+    request, what = _request(env, info), f"read point of channel {info.name!r}"
+    return await ask_owner(env, request.pchannel, request, what, spent_ms=spent_ms)
+
+
+async def read_points(env: Environment, partitions: Sequence[Channel]) -> list[ReadPoint]:
+    """Return a read point for each partition. Raises: as ``read_point``.
+
+    Each member is asked once. Whatever it leaves out is asked for singly, which follows a moved or
+    split log, and finds the reason for a refusal.
+    """
+    began_ms, found = env.runtime.monotonic_ms(), dict[int, ReadPoint]()
+
+    async def ask(pair: tuple[str, GetReadPoints]) -> None:
+        address, request = pair
+        with suppress(Refused):
+            found.update((await env.dialer.endpoint(address).call(request)).points)
+
+    if len(partitions) > 1 and not env.routing.is_closed:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(env.timeout_ms / 1000):
+                await in_pool(ask, await _by_member(env, partitions), REQUESTS_AT_ONCE)
+    spent_ms = env.runtime.monotonic_ms() - began_ms
+
+    async def ask_singly(info: Channel) -> None:
+        found[info.vcid] = await read_point(env, info, spent_ms=spent_ms)
+
+    if missing := [info for info in partitions if info.vcid not in found]:
+        await in_pool(ask_singly, missing, REQUESTS_AT_ONCE)
+    return [found[info.vcid] for info in partitions]
+
+
+async def _by_member(
+    env: Environment, partitions: Sequence[Channel]
+) -> list[tuple[str, GetReadPoints]]:
+    """Return the requests with their addresses, once each log has a leader."""
+    asked: dict[str, list[GetReadPoint]] = {}
+    for info in partitions:
+        request = _request(env, info)
+        if (owner := env.routing.owner(request.pchannel)) is None:
+            owner = await Route(env.routing, env.runtime, info.pchannel, info.vcid).next()
+            request = _request(env, info)
+        asked.setdefault(owner.address, []).append(request)
+    return [
+        (address, GetReadPoints(partitions=requests[at : at + MOST_READ_POINTS]))
+        for address, requests in asked.items()
+        for at in range(0, len(requests), MOST_READ_POINTS)
+    ]
+
+
+def _request(env: Environment, info: Channel) -> GetReadPoint:
+    return GetReadPoint(pchannel=env.routing.holder(info.pchannel, info.vcid), vcid=info.vcid)
