@@ -57,6 +57,7 @@ def test_the_installed_package_plays_a_deployment_and_compares_its_messages(tmp_
         "restart --only-peer",
         "failover --clients franz",
         "failover --clients own",
+        "failover --only-peer",
     ],
 )
 def test_every_message_is_right_after_a_deployment_and_a_kill(case, tmp_path):
@@ -65,6 +66,7 @@ def test_every_message_is_right_after_a_deployment_and_a_kill(case, tmp_path):
     intervals, whole = run_with_real_clients(flags, tmp_path)
     assert (whole["failed"], whole["unacked"]) == (0, 0)
     assert any(one["acked_s"] for one in intervals if one["second"] <= 10)
+    assert ("failover_late_ms" in whole) == case.startswith("failover")
     assert whole["producers"] > 6
 
 

@@ -4,7 +4,7 @@ import pytest
 from typer.testing import CliRunner
 
 from woodpecker.bench.fleet.check import Comparison
-from woodpecker.bench.fleet.figures import Sample, recovered_s, span_figures
+from woodpecker.bench.fleet.figures import Sample, failover_figures, recovered_s, span_figures
 from woodpecker.bench.fleet.plan import FLEETS, STAMP, Fleet, body_of
 from woodpecker.cli.main import app
 from woodpecker.streaming.codec.kafka_records import Record, pack
@@ -56,7 +56,14 @@ def samples(*intervals):
         second, (first, other) = found[-1].second + 5, found[-1].read
         read = [first + 500, other + 5 * rate]
         found.append(
-            Sample(second=second, at_s=second, counts=counts, read=read, latencies_ms=[latency_ms])
+            Sample(
+                second=second,
+                at_s=second,
+                counts=counts,
+                read=read,
+                latencies_ms=[latency_ms],
+                latest_ms=latency_ms,
+            )
         )
     return found
 
@@ -75,6 +82,18 @@ GOOD, STARVED, LATE = (100, 10), (10, 10), (100, 9000)
 )
 def test_a_fleet_has_recovered_once_every_group_stays_normal(intervals, expected):
     assert recovered_s(samples(*intervals), Fleet(rate=100, kill_at_s=5)) == expected
+
+
+@pytest.mark.parametrize(
+    ("away_until_s", "expected"),
+    [
+        (None, {"failover_late_ms": 7000}),
+        (17, {"failover_late_ms": 7000, "return_late_ms": 2000}),
+    ],
+)
+def test_late_messages_count_for_the_failover_or_the_return(away_until_s, expected):
+    found = samples(LATE, GOOD, (100, 7000), (100, 2000), GOOD)
+    assert failover_figures(found, Fleet(kill_at_s=5), away_until_s) == expected
 
 
 def test_a_starved_group_shows_beside_the_sum():
@@ -104,7 +123,6 @@ def test_settings_change_a_fleet():
         ("--load crowd --client native --peer", "Kafka serves no native clients"),
         ("--load crowd --checkout nowhere", "name a folder with src"),
         ("--load restart --seconds 30", "give more --seconds"),
-        ("--load failover --peer", "Kafka runs as one node"),
         ("--load failover --quorum", "needs 3 servers"),
     ],
 )

@@ -66,6 +66,11 @@ class Fleet:
         """When the kill and the excess are over, or 0 if there is neither."""
         return max(self.kill_at_s, self.excess_at_s + self.excess_for_s if self.excess_rate else 0)
 
+    @property
+    def has_failover(self) -> bool:
+        """Whether other servers take over from the one that is killed."""
+        return bool(self.kill_at_s) and self.servers > 1
+
     def changed(self, settings: Iterable[str]) -> Fleet:
         """Return the fleet with each ``NAME=VALUE`` applied. Raises: InvalidRequest."""
         changes: dict[str, Any] = {}
@@ -153,8 +158,6 @@ class FleetPlan:
 
     def __post_init__(self) -> None:
         check_checkouts([one for one in self.checkouts if one])
-        if self.has_peer and self.fleet.servers > 1:
-            raise InvalidRequest("Kafka runs as one node: leave out --peer, or set servers to 1")
         if self.has_upgrade and (self.has_peer or not self.fleet.kill_at_s):
             raise InvalidRequest("an upgrade begins at kill-at: give that, and leave out --peer")
         if self.has_peer and self.is_native:

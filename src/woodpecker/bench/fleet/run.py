@@ -205,13 +205,15 @@ class _Watch:
         self._servers, self._programs, self._probes = servers, programs, probes
         self._fleet, self._has_guest = plan.fleet, bool(plan.guest)
         self._restart = servers.upgrade if plan.has_upgrade else servers.kill_and_restart
+        self._has_failover = plan.fleet.has_failover and not plan.has_upgrade
         self._steady = programs[:-1] if plan.fleet.excess_rate else programs
         self._samples: list[Sample] = []
         self._begun = now()
 
     async def run(self) -> AsyncGenerator[Row]:
         fleet, samples = self._fleet, self._samples
-        tasks = [asyncio.create_task(self._probes.run())]
+        # These may last until they are cancelled, while the others must come to their end.
+        watching, tasks = [asyncio.create_task(self._probes.run())], []
         try:
             await self._warm_up()
             samples.append(await self._sample(0))
@@ -224,16 +226,18 @@ class _Watch:
                 # A kill at the end of an interval follows that interval's sample.
                 if fleet.kill_at_s and samples[-1].second <= fleet.kill_at_s < second:
                     tasks.append(asyncio.create_task(self._kill()))
+                    if self._has_failover:
+                        watching.append(asyncio.create_task(self._watch_return()))
                 await self._until(second)
-                for task in filter(asyncio.Task.done, tasks):
+                for task in filter(asyncio.Task.done, watching + tasks):
                     task.result()
                 samples.append(await self._sample(second))
                 found = {"second": second, **figures.span_figures(samples[-2:])}
                 yield Row(name=f"until {second:.1f} s", figures=found)
-            for task in tasks[1:]:
+            for task in tasks:
                 await task
         finally:
-            for task in tasks:
+            for task in watching + tasks:
                 await cancel_and_wait(task)
 
     def summaries(self) -> list[Row]:
@@ -257,6 +261,8 @@ class _Watch:
                 reasons.append("the groups did not read normally again")
             else:
                 whole["recovered_s"] = seconds
+        if self._has_failover:
+            whole |= figures.failover_figures(samples, self._fleet, self._servers.away_until_s)
         last = figures.summary_figures(samples[(len(samples) - 1) * 2 // 3 :])
         return [
             Row(
@@ -281,6 +287,10 @@ class _Watch:
         await self._until(self._fleet.kill_at_s)
         await self._restart()
 
+    async def _watch_return(self) -> None:
+        await self._until(self._fleet.kill_at_s)
+        await self._servers.watch_return()
+
     async def _exceed(self) -> None:
         if self._fleet.excess_rate:
             await self._until(self._fleet.excess_at_s)
@@ -302,6 +312,7 @@ class _Watch:
             counts=counts,
             read=[count for one in progresses for count in one.read],
             latencies_ms=[value for one in progresses for value in one.latencies_ms],
+            latest_ms=max(progresses[0].latencies_ms, default=0),
             light_latencies_ms=self._probes.take_latencies_ms(),
             pause_ms=self._probes.take_pause_ms(),
         )

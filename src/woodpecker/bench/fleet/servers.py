@@ -17,21 +17,24 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from woodpecker.base.host.children import WOODPECKER, as_arguments
-from woodpecker.base.host.machine import cpu_seconds_of, family_of, peak_rss_mb, rss_mb
+from woodpecker.base.host.machine import cpu_seconds_of, family_of, now, peak_rss_mb, rss_mb
 from woodpecker.bench.error_codes import check
 from woodpecker.bench.fleet import plan as plans
-from woodpecker.bench.fleet.connection import Client
+from woodpecker.bench.fleet.connection import Client, addresses_of
 from woodpecker.bench.fleet.plan import Fleet, FleetPlan, Site
 from woodpecker.bench.group_client import patiently
 from woodpecker.bench.peers.base import cache_directory, client_library
-from woodpecker.bench.peers.kafka_server import kafka_command
+from woodpecker.bench.peers.kafka_server import MOST_REPLICAS, kafka_commands
 from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, kill, running, serving
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.replicas_api import ElectLeadersRequest
 from woodpecker.kafka.wire.topics_api import CreateTopicsRequest, NewTopic
 
 SETTLE_S = 20.0  # A new cluster takes this long to give each member a log.
+# By itself, Kafka looks only every five minutes whether leaders can return to a restarted broker.
+ELECTION_S, LOOK_S = 25.0, 0.5
 USER, MOST_WARNINGS = "app", 8
 KAFKA_WITH_TLS = """listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:SASL_SSL
 inter.broker.listener.name=PLAINTEXT
@@ -51,6 +54,7 @@ class Servers:
     """The running servers. ``folder`` has their logs, and is removed with them.
 
     ``site`` has the addresses for Kafka's clients, and ``members`` those for native ones.
+    ``away_until_s`` is the last time at which a killed server led nothing, once it leads again.
     """
 
     def __init__(self, stack: AsyncExitStack, folder: Path) -> None:
@@ -59,6 +63,7 @@ class Servers:
         self.processes: list[Process] = []
         self.command: list[str] = []  # this version's, with the store
         self.upgraded: list[tuple[Sequence[str], int]] = []  # how this version starts each server
+        self.away_until_s: float | None = None
         self._stack = stack
         self._logs: dict[Process, Path] = {}
         self._last: tuple[Sequence[str], int] = ((), 0)
@@ -84,6 +89,24 @@ class Servers:
             (process := self.processes.pop()).kill()
         await process.wait()
         await self.start(*self._last)
+
+    async def watch_return(self) -> None:
+        """Wait until the restarted server has lost the busy topic, and leads a part of it again."""
+        address, elect_s, away_s = addresses_of(self.site)[-1], now() + ELECTION_S, None
+        # The killed server's own answers could be those of before the kill.
+        first = replace(self.site, brokers=self.site.brokers.partition(",")[0])
+        with closing(Client(first, plans.BUSY)) as client:
+            while self.away_until_s is None:
+                asked_s = now()
+                with suppress(Unavailable):
+                    if not self.members and asked_s >= elect_s:
+                        election = ElectLeadersRequest(topic_partitions=None)
+                        await (await client.any_server()).ask(election)
+                    if address in await client.leaders():
+                        self.away_until_s = away_s
+                    else:
+                        away_s = asked_s
+                await asyncio.sleep(LOOK_S)
 
     async def upgrade(self) -> None:
         """Restart each server with this version, and upgrade the store. Raises: Unavailable."""
@@ -162,7 +185,7 @@ async def woodpecker(
 
 @asynccontextmanager
 async def apache_kafka(target: Target, fleet: Fleet) -> AsyncIterator[Servers]:
-    """Run a Kafka of one node that does not sync, with the topics of the fleet."""
+    """Run a Kafka that does not sync, with the topics of the fleet."""
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory(dir=target.directory)))
         servers, settings, site = Servers(stack, folder), "", Site(brokers="")
@@ -174,10 +197,12 @@ async def apache_kafka(target: Target, fleet: Fleet) -> AsyncIterator[Servers]:
                 user=USER, password=password, both=both, certificate=certificate
             )
             site = replace(site, ca=str(certificate), login=f"{USER}:{password}")
-        argv, port = await kafka_command(folder, cache_directory(), settings=settings)
-        await servers.start(argv, port)
-        servers.site = replace(site, brokers=f"{HOST}:{port}")
-        await patiently(partial(_make_topics, servers.site, fleet))
+        commands = await kafka_commands(folder, cache_directory(), fleet.servers, settings=settings)
+        for argv, port in commands:
+            await servers.start(argv, port)
+        servers.site = replace(site, brokers=",".join(f"{HOST}:{port}" for _, port in commands))
+        replicas = min(fleet.servers, MOST_REPLICAS)
+        await patiently(partial(_make_topics, servers.site, fleet, replicas))
         await patiently(partial(_find_topics, servers.site))
         yield servers
 
@@ -190,15 +215,18 @@ async def _output_of(command: Sequence[str], *words: str) -> str:
     return output.decode().strip()
 
 
-async def _make_topics(site: Site, fleet: Fleet) -> None:
+async def _make_topics(site: Site, fleet: Fleet, replicas: int = 1) -> None:
     sizes = {plans.BUSY: fleet.partitions, plans.EMPTY: plans.EMPTY_PARTITIONS, plans.LIGHT: 1}
     topics = [
-        NewTopic(name=name, num_partitions=n, replication_factor=1) for name, n in sizes.items()
+        NewTopic(name=name, num_partitions=n, replication_factor=replicas)
+        for name, n in sizes.items()
     ]
     with closing(Client(site, plans.BUSY)) as client:
         for made in (
             await (await client.any_server()).ask(CreateTopicsRequest(topics=topics))
         ).topics:
+            if made.error_code == Error.INVALID_REPLICATION_FACTOR:
+                raise Unavailable("a broker has not joined the cluster")
             if made.error_code != Error.TOPIC_ALREADY_EXISTS:
                 check(made.error_code)
 

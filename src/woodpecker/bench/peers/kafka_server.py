@@ -1,4 +1,4 @@
-"""A real Apache Kafka of one node (KRaft), from its published jars, for as long as a run lasts.
+"""A real Apache Kafka (KRaft), from its published jars, for as long as a run lasts.
 
 Needs ``java`` (17 or newer), and ``mvn`` the first time: it fetches the jars into a cache of ours.
 """
@@ -21,6 +21,7 @@ ARTIFACTS = ("kafka_2.13", "kafka-tools")
 CLUSTER_ID = "d29vZHBlY2tlcmJlbmNoMA"  # any 16 bytes
 FETCH_TIMEOUT_S, FORMAT_TIMEOUT_S = 600, 60
 HEAP = "-Xmx1g"
+MOST_REPLICAS = 3
 POM = """<project>
 <modelVersion>4.0.0</modelVersion>
 <groupId>bench</groupId><artifactId>kafka</artifactId><version>1</version><packaging>pom</packaging>
@@ -51,6 +52,12 @@ offsets.topic.replication.factor=1
 transaction.state.log.replication.factor=1
 transaction.state.log.min.isr=1
 """
+# These replace some of the above, for a broker that joins the first one.
+JOINING = """process.roles=broker
+node.id={node}
+controller.quorum.voters=1@{host}:{controller}
+listeners=PLAINTEXT://{host}:{{port}}
+"""
 
 
 def retention_settings(partition_bytes: int) -> str:
@@ -77,15 +84,16 @@ async def kafka_server(
 
 
 async def kafka_command(
-    directory: Path, cache: Path, *, settings: str = "", jvm_flags: Sequence[str] = ()
-) -> tuple[list[str], int]:
+    directory: Path, cache: Path, *, settings: str = "", jvm_flags: Sequence[str] = (),
+    controller: int = 0,
+) -> tuple[list[str], int]:  # fmt: skip
     """Prepare a broker's directory, and return its command and its port. Raises: NotHere.
 
     ``settings`` has further lines of its properties, which may use ``{port}`` and ``{controller}``.
     """
     java = find_program("java", "install java 17 and mvn")
     jars = await kafka_jars(cache)
-    port, controller = free_port(), free_port()
+    port, controller = free_port(), controller or free_port()
     properties = directory / "kafka.properties"
     properties.write_text(
         PROPERTIES.format(host=HOST, port=port, controller=controller, data=directory / "kafka")
@@ -95,6 +103,21 @@ async def kafka_command(
     setup = [*run, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(properties)]
     await _done(setup, FORMAT_TIMEOUT_S)
     return [*run, "kafka.Kafka", str(properties)], port
+
+
+async def kafka_commands(
+    directory: Path, cache: Path, count: int, *, settings: str = ""
+) -> list[tuple[list[str], int]]:
+    """Do the same for the brokers of a cluster, of which the first is also the controller."""
+    controller, commands = free_port(), []
+    settings += f"offsets.topic.replication.factor={min(count, MOST_REPLICAS)}\n"
+    for node in range(1, count + 1):
+        (folder := directory / f"broker-{node}").mkdir()
+        own = JOINING.format(node=node, host=HOST, controller=controller) if node > 1 else ""
+        commands.append(
+            await kafka_command(folder, cache, settings=settings + own, controller=controller)
+        )
+    return commands
 
 
 async def kafka_jars(
