@@ -20,5 +20,8 @@ the others, ``fetch/idle_partitions.py`` has cached the encoded response, also f
 those, and the permissions, until the rules of access or the login change. ``backend/catch_up.py`` keeps the
 lagging partitions of a consumer close together, so that they share what is read.
 
+While a log is between two leaders, Metadata waits for the next one (``api/topics.py``), and idle consumers
+wait for the end of the move (``fetch/empty_answer.py``).
+
 Some versions of requests name topics by id. ``api/topics_by_id.py`` finds those topics.
 """

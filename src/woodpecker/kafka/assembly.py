@@ -16,10 +16,11 @@ from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.context import Brokers, RequestContext
+from woodpecker.kafka.fetch.empty_answer import Lull
 from woodpecker.kafka.group_coordinator.coordinator import GroupCoordinator
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.upkeep.space import LogSpace
-from woodpecker.streaming.client.connection.moves import FirstLeaders, Moves
+from woodpecker.streaming.client.connection.moves import FirstLeaders, Moves, NextLeaders
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -50,6 +51,10 @@ def start_backend(
     partitions = LedPartitions(node, settings)
     topics = ChannelTopics(env, node.catalog.copy, node.catalog.read)
     parts.push_async_callback(topics.close)
+    moves = Moves(env.routing, env.runtime)
+    next_leaders = NextLeaders(env.routing, env.runtime, moves, node.node, brokers.answers)
+    lull = Lull()
+    env.routing.watch(lambda: lull.follow(is_moving=moves.newest_ms() > -math.inf))
     return RequestContext(
         session=KafkaConnectionState(listener="", host=""),
         runtime=node.runtime,
@@ -65,9 +70,12 @@ def start_backend(
         access=member.access,
         memory=node.memory,
         scheduler=node.scheduler,
+        lull=lull,
         quotas=node.quotas,
         report_producers=node.report_producers,
-        since_departure_ms=Moves(env.routing, env.runtime).since_departure_ms,
+        since_departure_ms=moves.since_departure_ms,
+        wait_for_map=moves.wait_for_change,
+        wait_for_successors=next_leaders.wait,
         wait_for_leaders=FirstLeaders(env.routing, env.runtime, node.node, node.incarnation).wait,
         has_stepped_aside=_SteppingAside(node),
         has_one_disk=functools.partial(_has_one_disk, node),

@@ -21,6 +21,7 @@ from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.connection.connection_order import ConnectionOrder
 from woodpecker.kafka.connection.limit_log import LimitLog
 from woodpecker.kafka.connection.session import KafkaConnectionState
+from woodpecker.kafka.fetch.empty_answer import Lull
 from woodpecker.kafka.group_coordinator.coordinator import GroupCoordinator
 from woodpecker.kafka.group_coordinator.share_coordinator import ShareStates
 from woodpecker.kafka.group_coordinator.share_session import ShareSessions
@@ -64,6 +65,8 @@ class RequestContext:
     ``report_producers`` tells the cluster which producers their own settings hold back at present.
     ``since_departure_ms`` returns how long ago the logs of a member that left got new leaders.
     ``wait_for_leaders`` waits for missing leaders right after the start, and returns whether it did.
+    ``wait_for_successors`` does so for leaders that have just left or died.
+    ``wait_for_map`` waits until a log changes its leader, for at most so many milliseconds.
     ``has_stepped_aside`` returns whether this member is sick or cut off, and serves no log.
     ``has_one_disk`` returns whether a topic with this mode, or "" for none, is in mode file.
     ``identified`` caches the topics that Produce and Fetch have named by id, for all connections.
@@ -81,15 +84,18 @@ class RequestContext:
     transactions: LedTransactions
     queues: ShareQueues
     admin: ClusterAdministration
+    wait_for_map: Callable[[float], Awaitable[None]]
     access: AccessRecords | None = None
     settings: BrokerSettings = DEFAULTS
     report_producers: Callable[[Sequence[HeldProducer]], None] = lambda _: None
     since_departure_ms: Callable[[], float] = lambda: math.inf
     wait_for_leaders: Callable[[Iterable[str]], Awaitable[bool]] = _no_wait
+    wait_for_successors: Callable[[Iterable[str]], Awaitable[bool]] = _no_wait
     has_stepped_aside: Callable[[], bool] = lambda: False
     has_one_disk: Callable[[str], bool] = lambda _: False
     memory: MemoryBudget = field(default_factory=MemoryBudget)
     scheduler: Scheduler = field(default_factory=Scheduler)
+    lull: Lull = field(default_factory=Lull)
     limit_log: LimitLog = field(default_factory=LimitLog)
     connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)
     topic_names: TopicNames = field(default_factory=TopicNames)

@@ -148,6 +148,7 @@ async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
         groups = LedGroups(member.node, records, env.routing.owner, partial(ask_home, env))
         topics, partitions = ChannelTopics(env), LedPartitions(member.node)
         context = RequestContext(
+            wait_for_map=runtime.sleep_ms,
             session=KafkaConnectionState(listener="", host=""),
             runtime=runtime,
             topics=topics,

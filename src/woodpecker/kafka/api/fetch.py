@@ -7,6 +7,9 @@ A waiting Fetch keeps the batches that it has read, and counts them as delivered
 A partition that waits for a quota on reading is treated as if it had nothing new. The Fetch
 ends on time, with the records of its other partitions, so a client need not obey the throttle time.
 So does a Fetch that waits for memory, whose client keeps its place in line for the next one.
+
+After a move, every consumer of the log asks for metadata and reconnects. Those that have had no
+records for a while learn of the move with an empty answer's priority, so that the busy ones go first.
 """
 
 from __future__ import annotations
@@ -55,6 +58,7 @@ FETCH_WAIT_MS = 100  # the least time allowed to search the log for older data
 # very many therefore gets larger and rarer responses, of up to this part of a second's quota.
 LAGGING_PARTITION_BYTES, LARGEST_TURN_S = 16 << 10, 0.25
 THROTTLE_MAX_MS = 1_000
+QUIET_MS = 5_000  # without records, after which a consumer gives way to others in a move
 # Reading a batch takes about this long. After a step of them, a Fetch waits for another turn.
 READ_US, STEP_BATCHES = 4, 1_000
 RESUME_US = 100  # the cost of reading what has ended a wait, and of responding
@@ -125,7 +129,7 @@ class _Limited(Struct):
 async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse:
     """Return whole batches from the requested partitions, in the order of the request or session."""
     state = context.session
-    session = state.fetch_session
+    session, state.carries_records = state.fetch_session, True
     poll = (_FetchPoll if state.version < TOPIC_ID_VERSION else _FetchPollById)(context, request)
     try:
         asked = session.topics_for(request, state.version)
@@ -212,6 +216,7 @@ class _FetchPoll:
     _size = 0  # bytes found in all partitions
     _batches = 0  # found since its last turn
     _is_due = False  # set by an error, a backlog, or the end of the wait
+    _gives_way = False  # set when a quiet consumer's partition has moved
     _is_starved = False  # set when it gets no more memory
     _is_denied = False  # whether the present read has met something that it has no memory for
 
@@ -256,13 +261,16 @@ class _FetchPoll:
                 await self._read_limited()
             if self._is_due or self._size >= min_bytes:
                 break
-            if (left_ms := self._deadline_ms - context.runtime.monotonic_ms()) <= 0:
+            left_ms = self._deadline_ms - context.runtime.monotonic_ms()
+            if left_ms <= 0 and not self._gives_way:
                 break
             if not cache.changed.is_set:
-                await self._wait(left_ms)
+                await self._wait(0 if self._gives_way else left_ms)
                 # A busy server may have let it wait beyond the end of its token.
                 if session.principal is not None and not is_admitted(context):
                     break
+        if self._size or session.quiet_since_ms is None:
+            session.quiet_since_ms = now_ms
         return self._respond(asked.encoded, idle, topics)
 
     async def _wait(self, left_ms: float) -> None:
@@ -283,11 +291,13 @@ class _FetchPoll:
             await scheduler.turn(Kind.FOLLOW, RESUME_US)
 
     def _on_deadline(self) -> None:
-        session = self._context.session
+        context, session = self._context, self._context.session
         if self._size:
             self._time_out()
         else:
-            session.empty_answer.when_due(self._context.scheduler, session.version, self._time_out)
+            session.empty_answer.when_due(
+                context.scheduler, context.lull, session.version, self._time_out
+            )
 
     async def _wait_with_memory(self, change: asyncio.Future[None]) -> None:
         """Keep only what the records need, and respond early if others wait for that."""
@@ -607,7 +617,15 @@ class _FetchPoll:
         """Replace the response for a partition with an error, which ends the wait."""
         error = self._report(topic, position, refusal)
         self._discard(topic, position)
-        self._is_due = True
+        since_ms, now_ms = (
+            self._context.session.quiet_since_ms,
+            self._context.runtime.monotonic_ms(),
+        )
+        is_quiet = since_ms is not None and now_ms - since_ms >= QUIET_MS
+        if error is Error.NOT_LEADER_OR_FOLLOWER and is_quiet and not self._size:
+            self._gives_way = True
+        else:
+            self._is_due = True
         response = FetchPartitionResponse(partition_index=asked.partition, error_code=error)
         version = self._context.session.version
         parts = encode(response, version, is_flexible=version >= FLEXIBLE_VERSION)

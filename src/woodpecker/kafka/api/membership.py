@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from itertools import count
 from typing import TypeVar
 
+from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, all_topics, check_newcomer
 from woodpecker.kafka.api.login import check, check_group, is_admitted, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
+from woodpecker.kafka.connection.request_costs import REQUEST_US
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.group_coordinator.topic_matching import LOOKUP_WAIT_S
 from woodpecker.kafka.groups.values import Beat, Join, Joined, Leave, Sync, Synced
@@ -37,8 +40,9 @@ from woodpecker.streaming.core.groups.members import MatchedTopic
 
 GROUP, TRANSACTION = 0, 1
 # FindCoordinator waits for a moving coordinator, because some clients would pass the error on to
-# their application.
-MOVE_MS, LOOK_MS = 5_000.0, 100.0
+# their application. It looks again when the map changes, and otherwise after growing pauses, because
+# thousands of waiting clients must leave the time to open the log.
+MOVE_MS, LOOK_MS = 5_000.0, 250.0
 # From this version of JoinGroup on, a new member first gets its id and then joins with it, so that
 # a lost response leaves no ghost member.
 ID_FIRST_VERSION = 4
@@ -79,7 +83,7 @@ async def _find_patiently(
         text = f"coordinators of type {request.key_type} are not supported"
         context.warn_of("FindCoordinator", Error.INVALID_REQUEST, text)
         return FindCoordinatorResponse(error_code=Error.INVALID_REQUEST, error_message=text)
-    while True:
+    for attempt in count():
         answer = await _find_home(context, request)
         is_missing = answer.error_code == Error.COORDINATOR_NOT_AVAILABLE
         if request.key_type == GROUP:
@@ -88,9 +92,10 @@ async def _find_patiently(
             context.session.txn_lookup_ms = context.runtime.monotonic_ms()
         if not is_missing:
             return answer
-        if context.runtime.monotonic_ms() >= until_ms:
+        if (left_ms := until_ms - context.runtime.monotonic_ms()) <= 0:
             break
-        await context.runtime.sleep_ms(LOOK_MS)
+        await context.wait_for_map(min(LOOK_MS * (attempt + 1), left_ms))
+        await context.scheduler.turn(Kind.METADATA, REQUEST_US)
     if request.key_type == TRANSACTION:
         # franz-go would fail all buffered records at that error. This broker names itself instead,
         # and answers the next request with NOT_COORDINATOR, after which clients look again.

@@ -148,6 +148,7 @@ class ProduceHandler:
         """
         context, envelope = self._context, call.envelope
         login.admit_request(context, envelope.header.api.name)
+        context.session.carries_records = True
         names, by_id = envelope.names, None
         if envelope.ids:
             names, by_id = await _identify(context, envelope)

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
+from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.base.text import counted
 from woodpecker.kafka.api.broker_configs import default_retention
@@ -17,6 +18,7 @@ from woodpecker.kafka.api.group_access import all_topics, topic_error
 from woodpecker.kafka.api.login import check, forbidden, permissions_of, refusal
 from woodpecker.kafka.api.operations import cluster_operations, topic_operations
 from woodpecker.kafka.connection.connection import HangUp
+from woodpecker.kafka.connection.request_costs import REQUEST_US
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.topics import topic_settings
 from woodpecker.kafka.topics.replicas import (
@@ -86,12 +88,19 @@ async def describe(context: RequestContext, request: MetadataRequest) -> Metadat
 
     A member that is starting waits for missing leaders. librdkafka would keep a response without
     them, and its admin client would not ask again.
+
+    A request for named topics also waits for the successor of a leader that has left or died, because
+    franz-go asks again only after five seconds. It does not if records would have to wait behind it.
     """
     shown: list[Topic] = []
     response = await _metadata(context, request, shown)
-    if await context.wait_for_leaders(
-        partition.leader for topic in shown for partition in topic.partitions
+    leaders = {partition.leader for topic in shown for partition in topic.partitions}
+    is_patient = bool(request.topics) and not context.session.carries_records
+    if await context.wait_for_leaders(leaders) or (
+        is_patient and await context.wait_for_successors(leaders)
     ):
+        # Thousands of clients may have waited for the same leader.
+        await context.scheduler.turn(Kind.METADATA, REQUEST_US)
         return await _metadata(context, request, [])
     return response
 

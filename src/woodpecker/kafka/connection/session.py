@@ -50,6 +50,8 @@ class KafkaConnectionState:
             commits offsets without being a group member.
         has_new_producer: Whether a transactional producer has got its first epoch through it.
         has_added_offsets: Whether an AddOffsetsToTxn has succeeded, and no EndTxn has followed.
+        carries_records: Whether it has been used to produce or to fetch.
+        quiet_since_ms: When its last Fetch with records began, or else its first Fetch.
         lacks_coordinator: Whether the last FindCoordinator for a group found none available.
         txn_lookup_ms: When it last asked for the coordinator of a transactional id.
         free_connection: Lets later requests start as soon as the calling handler has to wait. The
@@ -89,6 +91,8 @@ class KafkaConnectionState:
     set_offsets: set[tuple[str, str]] = field(default_factory=set)
     has_new_producer: bool = False
     has_added_offsets: bool = False
+    carries_records: bool = False
+    quiet_since_ms: float | None = None
     lacks_coordinator: bool = False
     txn_lookup_ms: float = float("-inf")
     free_connection: Callable[[], None] = lambda: None

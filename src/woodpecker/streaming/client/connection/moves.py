@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import SharedQuestions
 from woodpecker.streaming.client.connection.routing import Routing
 
 # A move on a distant bucket takes about a second. One that takes longer than this may never end.
@@ -16,6 +17,11 @@ MOVE_MS = 2_000.0
 EARLY_MS = 500.0
 # For this long after a member's start, a log without a leader is probably about to get one.
 STARTING_MS = 5_000.0
+# A request that holds nothing else up waits until a move is this old. Clients give up after 10 s.
+LONG_MOVE_MS = 5_000.0
+# The port of a process that has died refuses at once, so a slower probe is not waited for.
+PROBE_MS = 500.0
+PROBES_APART_MS = 10.0  # on average, which bounds their cost
 
 
 class Moves:
@@ -47,6 +53,16 @@ class Moves:
                         while name in self._began_ms:
                             await self._changed.wait()
 
+    def newest_ms(self) -> float:
+        """Return when the newest move began, or minus infinity if there is none."""
+        return max(self._began_ms.values(), default=-math.inf)
+
+    async def wait_for_change(self, most_ms: float) -> None:
+        """Wait until the map changes, but no longer than this."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(most_ms / 1000):
+                await self._changed.wait()
+
     def _note_map(self) -> None:
         now_ms = self._runtime.monotonic_ms()
         served = set(filter(self._routing.owner, self._routing.map.entries))
@@ -67,6 +83,72 @@ class Moves:
             self._leaders = leaders
         self._changed.set()
         self._changed = asyncio.Event()
+
+
+class NextLeaders:
+    """Lets callers wait for the successors of leaders that have left or died.
+
+    Clients notice a death before the coordinator does, so the map's leaders are probed.
+
+    Args:
+        node: This process, which needs no probe.
+        answers: Probes a node.
+    """
+
+    def __init__(
+        self, routing: Routing, runtime: Runtime, moves: Moves, node: str,
+        answers: Callable[[str], Awaitable[bool]],
+    ) -> None:  # fmt: skip
+        self._routing, self._runtime, self._moves = routing, runtime, moves
+        self._node, self._answers = node, answers
+        self._probe = SharedQuestions(runtime, self._probe_all)
+        self._next_probe_ms = -math.inf
+        self._silent_ms: dict[str, float] = {}  # since when, for the nodes that the map names
+        routing.watch(self._forget_replaced)
+
+    async def wait(self, leaders: Iterable[str]) -> bool:
+        """Wait if one of these nodes is "" or dead, and return whether they may have changed."""
+        nodes, known = set(leaders) - {self._node}, self._routing.map
+        until_ms = self._runtime.monotonic_ms() + LONG_MOVE_MS
+        if nodes - {""} and self._left_ms(nodes, until_ms) <= 0:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PROBE_MS / 1000):
+                    await self._probe(None)
+        # A dead leader's logs have no leader for a while, and other logs may move along with them.
+        if self._left_ms(nodes, until_ms) > 0 or self._routing.map is not known:
+            while (left_ms := self._left_ms({"", *nodes}, until_ms)) > 0:
+                await self._moves.wait_for_change(left_ms)
+        return self._routing.map is not known
+
+    def _left_ms(self, nodes: set[str], until_ms: float) -> float:
+        """Return for how long it is still worth waiting for the successors of these nodes."""
+        began_ms = self._moves.newest_ms() if "" in nodes else -math.inf
+        for node, silent_ms in self._silent_ms.items():
+            if node in nodes:
+                began_ms = max(began_ms, silent_ms)
+        return min(began_ms + LONG_MOVE_MS, until_ms) - self._runtime.monotonic_ms()
+
+    async def _probe_all(self, _: None) -> None:
+        runtime = self._runtime
+        if (early_ms := self._next_probe_ms - runtime.monotonic_ms()) > 0:
+            await runtime.sleep_ms(early_ms)
+        others = sorted(self._leading() - {self._node})
+        self._next_probe_ms = runtime.monotonic_ms() + PROBES_APART_MS * len(others)
+        await asyncio.gather(*map(self._probe_one, others))
+
+    async def _probe_one(self, node: str) -> None:
+        if await self._answers(node):
+            self._silent_ms.pop(node, None)
+        elif node in self._leading():
+            self._silent_ms.setdefault(node, self._runtime.monotonic_ms())
+
+    def _leading(self) -> set[str]:
+        owners = map(self._routing.owner, self._routing.map.entries)
+        return {owner.node for owner in owners if owner is not None}
+
+    def _forget_replaced(self) -> None:
+        for node in self._silent_ms.keys() - self._leading():
+            del self._silent_ms[node]
 
 
 class FirstLeaders:
