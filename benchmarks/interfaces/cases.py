@@ -13,11 +13,10 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-import psutil
-
 SMALL, LARGE = 180, 16 << 10
 PROPERTIES = {"source": "shop-12", "trace": "4bf92f3577b34da6"}
-KEYS = 10_000
+KEYS, TASKS, BATCH_BYTES = 10_000, 200, 256 << 10
+TASK_SWITCH = "each message wakes a task, and a batch has at most one of each task"
 # The ways of one job are siblings.
 WRITE, WRITE_EACH, READ, WORK = "write", "write and wait for each", "read", "work off a queue"
 
@@ -62,17 +61,12 @@ class Server(NamedTuple):
     def store(self):
         return str(Path(self.folder, "store"))
 
-    @property
-    def logs(self):
-        """A store for logs, which the server leaves alone."""
-        return str(Path(self.folder, "logs"))
-
 
 class Way(NamedTuple):
     """``function`` gets a ``Run`` and, if ``api`` is asyncio or blocking, the channel or the log.
 
     It returns the payloads that it has read, or None if it writes. ``reason`` says why it must cost
-    more than its siblings.
+    more than its siblings. ``writer`` names the way that writes what this one reads.
     """
 
     function: Callable
@@ -81,14 +75,18 @@ class Way(NamedTuple):
     is_for_logs: bool
     fits: Callable[[Shape], bool]
     reason: str
+    writer: str
 
 
 WAYS: dict[str, Way] = {}
 
 
-def way(name, job, api, *, log=False, fits=lambda _: True, reason=""):
+def way(name, job, api, *, log=False, fits=lambda _: True, reason="", writer=""):
+    # Large batches are the default, so that a reader's figure does not depend on ``submit``.
+    writer = writer or ("append_many" if log else "send_many")
+
     def register(function):
-        WAYS[name] = Way(function, job, api, log, fits, reason)
+        WAYS[name] = Way(function, job, api, log, fits, reason, writer)
         return function
 
     return register
@@ -122,6 +120,10 @@ class Run:
     def rows(self):
         return zip(self.payloads, self.keys, strict=True)
 
+    def batches(self, items):
+        step = max(1, BATCH_BYTES // self.shape.size)
+        return [items[at : at + step] for at in range(0, len(items), step)]
+
     @contextmanager
     def timed(self):
         before = self._clocks()
@@ -131,4 +133,5 @@ class Run:
     def _clocks(self):
         children = resource.getrusage(resource.RUSAGE_CHILDREN)
         client_s = time.process_time() + children.ru_utime + children.ru_stime
-        return time.perf_counter(), client_s, sum(psutil.Process(self.server.pid).cpu_times()[:2])
+        # Linux's clock for the CPU time of another process. The times in /proc have steps of 10 ms.
+        return time.perf_counter(), client_s, time.clock_gettime(~self.server.pid << 3 | 2)

@@ -1,21 +1,21 @@
 """The client process, which runs with the source of this tree or of a release.
 
-Its argument is a ``Server``. For each line ``[way, shape, most, limit_s]`` it prints a ``Cost``.
+Its argument is a ``Server``. For each line with the arguments of ``measure``, it prints a ``Cost``.
 """
 
 import asyncio
 import gc
 import json
 import sys
-from collections import Counter, defaultdict
+from collections import Counter
 from itertools import count as numbers
 
-from benchmarks.interfaces import channels, commands  # noqa: F401  They register their ways.
+# They register their ways.
+from benchmarks.interfaces import channels, commands, logs, protocols, queues, tables  # noqa: F401
 from benchmarks.interfaces.cases import READ, WAYS, WORK, Cost, Run, Server, Shape
 
 import woodpecker as wp
 
-BATCH_BYTES = 256 << 10
 STEPS = (64, 16, 4, 1)
 
 
@@ -23,28 +23,34 @@ class Client:
     def __init__(self, server):
         self.server = server
         self.names = (f"case-{number}" for number in numbers())
-        self.filled = {}  # the names of the channels and logs for readers, by shape and count
+        self.filled = {}  # the names of the channels and logs for readers
 
-    def measure(self, way, shape, most, limit_s):
+    def measure(self, way, shape, most, limit_s, counts_start):
         """Measures ``most`` messages, or a part of them if all would take more than ``limit_s``.
 
-        The first and smallest run warms up. A command gets all messages, and its start counts.
+        The first and smallest run warms up. A command always gets all messages. Without
+        ``counts_start``, what it spends on a single one is deducted.
         """
-        counts = [max(1, most // step) for step in STEPS]
-        count = counts[0]
-        while True:
+        least, second, *others = (max(1, most // step) for step in STEPS)
+        if way.api == "command":
+            # With one partition, because the other ways too pay for opening more.
+            start = self.once(way, shape._replace(partitions=min(1, shape.partitions)), 1)
+            pairs = zip(self.once(way, shape, most), start, strict=True)
+            return _cost([max(0, all_ - (0 if counts_start else one)) for all_, one in pairs], most)
+        count, spent, larger = least, self.once(way, shape, least), [second]
+        while larger:
+            before_s, added, count = max(spent[1:]), larger[-1] - count, larger[-1]
             spent = self.once(way, shape, count)
             # Unlike the wall time, the CPU time selects the same count on a busy machine.
-            each_s = 0 if way.api == "command" else max(*spent[1:], spent[0] / 10) / count
-            larger = [one for one in counts if one > count and one * each_s <= limit_s]
-            if not larger:
-                return Cost(*(one / count * 1e6 for one in spent), count)
-            count = larger[-1]
+            cpu_s = max(spent[1:])
+            each_s = max((cpu_s - before_s) / max(1, added), cpu_s / count / 4)
+            larger = [one for one in others if one > count and one * each_s <= limit_s]
+        return _cost(spent, count)
 
     def once(self, way, shape, count):
         """Runs a case, checks that all its messages have arrived, and returns what it has spent."""
         if way.job in (READ, WORK):
-            run = self._filled(shape, count)
+            run = self._filled(way.writer, shape, count)
             seen = self._call(way, run)
             assert Counter(map(bytes, seen)) == Counter(run.payloads), "other messages were read"
         else:
@@ -76,7 +82,7 @@ class Client:
     def _connected(self, run, api=wp.blocking):
         if run.shape.partitions:
             return api.streaming.connect(self.server.native)
-        return api.connect(self.server.logs)
+        return api.connect(self.server.store)
 
     def _empty(self, shape, count):
         run = Run(self.server, shape, count, next(self.names))
@@ -87,12 +93,12 @@ class Client:
                 client.create_log(run.name)
         return run
 
-    def _filled(self, shape, count):
-        if (shape, count) not in self.filled:
+    def _filled(self, writer, shape, count):
+        if (writer, shape, count) not in self.filled:
             run = self._empty(shape, count)
-            asyncio.run(self._call_async(_fill_channel if shape.partitions else _fill_log, run))
-            self.filled[shape, count] = run.name
-        return Run(self.server, shape, count, self.filled[shape, count])
+            self._call(WAYS[writer], run)
+            self.filled[writer, shape, count] = run.name
+        return Run(self.server, shape, count, self.filled[writer, shape, count])
 
     def _check_and_delete(self, run):
         with self._connected(run) as client:
@@ -106,43 +112,20 @@ class Client:
                 client.delete_log(run.name)
         written = Counter((bytes(payload), key) for payload, key, _ in found)
         assert written == Counter(run.rows()), "other messages were written"
-        assert {len(one or ()) for *_, one in found} == {len(run.properties or ())}
+        if run.properties:
+            # A Kafka record also has its time there.
+            assert all(len(one) >= len(run.properties) for *_, one in found), "properties are lost"
 
 
-def _batches(run, items):
-    step = max(1, BATCH_BYTES // run.shape.size)
-    return [items[at : at + step] for at in range(0, len(items), step)]
-
-
-async def _fill_channel(run, channel):
-    """Writes large batches, so that the readers' figures do not depend on how ``submit`` batches."""
-    by_partition, places = defaultdict(list), {}
-    for number, (payload, key) in enumerate(run.rows()):
-        if key is not None and key not in places:
-            places[key] = channel.partition_of(key)
-        message = wp.Message(payload, key=key, properties=run.properties or {})
-        by_partition[places.get(key, number % run.shape.partitions)].append(message)
-
-    async def fill(number, messages):
-        async with channel.partition(number).producer() as producer:
-            for batch in _batches(run, messages):
-                await producer.send_many(batch)
-
-    await asyncio.gather(*(fill(*one) for one in by_partition.items()))
-
-
-async def _fill_log(run, log):
-    async with log.open_writer() as writer:
-        for payload in run.payloads:
-            await writer.ready()
-            writer.submit(payload, headers=run.properties)
+def _cost(spent, count):
+    return Cost(*(seconds / count * 1e6 for seconds in spent), count)
 
 
 def main():
     client = Client(Server(*json.loads(sys.argv[1])))
     for line in sys.stdin:
-        name, shape, most, limit_s = json.loads(line)
-        print(json.dumps(client.measure(WAYS[name], Shape(*shape), most, limit_s)), flush=True)
+        name, shape, *limits = json.loads(line)
+        print(json.dumps(client.measure(WAYS[name], Shape(*shape), *limits)), flush=True)
 
 
 if __name__ == "__main__":

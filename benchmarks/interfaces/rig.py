@@ -33,8 +33,9 @@ async def measuring(source, parent):
             env = {"PYTHONPATH": f"{source}{os.pathsep}{ROOT}"}
             async with running(argv, stdin=PIPE, env=env) as client:
 
-                async def measure(case, most, limit_s):
-                    client.stdin.write(json.dumps([*case, most, limit_s]).encode() + b"\n")
+                async def measure(case, most, limit_s, counts_start=True):
+                    asked = json.dumps([*case, most, limit_s, counts_start])
+                    client.stdin.write(f"{asked}\n".encode())
                     line = await asyncio.wait_for(client.stdout.readline(), CASE_TIMEOUT_S)
                     assert line, f"{case.way} has failed, with {case.shape}"
                     return Cost(*json.loads(line))
