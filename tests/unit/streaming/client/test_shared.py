@@ -139,6 +139,45 @@ async def test_a_fast_worker_fetches_ahead_and_hands_back_when_it_slows_down(mon
         assert await drain(channel) == dict.fromkeys(range(2_001, 3_000), 1)
 
 
+@pytest.mark.parametrize("partitions", [1, 4])
+@on_virtual_time
+async def test_quick_jobs_are_fetched_ahead_although_some_task_always_waits(
+    monkeypatch, partitions
+):
+    frames, on_jobs, done = [], Worker.on_jobs, []
+    monkeypatch.setattr(Worker, "on_jobs", lambda *a: frames.append(a[1]) or on_jobs(*a))
+
+    async def work(message):
+        done.append(message.delivery_count)
+        if len(done) == 1_000:
+            jobs.stop()
+
+    async with a_channel(1_000, partitions) as (_, channel), worker(channel) as jobs:
+        await jobs.run(work, concurrency=8)
+    assert done == [1] * 1_000
+    assert len(frames) < 15 * partitions
+
+
+@on_virtual_time
+async def test_tasks_that_mostly_wait_fetch_no_more_than_they_can_start(monkeypatch):
+    frames, on_jobs = [], Worker.on_jobs
+    monkeypatch.setattr(Worker, "on_jobs", lambda *a: frames.append(a[1]) or on_jobs(*a))
+
+    async def work(message):
+        await asyncio.sleep(0 if int(message.payload) < 20 else 60)
+
+    async with a_channel() as (_, channel), worker(channel) as jobs:
+        running = asyncio.create_task(jobs.run(work, concurrency=4))
+        for number in range(20):
+            await asyncio.sleep(1)
+            await fill(channel, 1, number)
+        await fill(channel, 100, 20)
+        await asyncio.sleep(1)
+        assert sum(len(frame.offsets) for frame in frames) == 20 + 4
+        jobs.stop()
+        await running
+
+
 @on_virtual_time
 async def test_prefetched_messages_keep_their_time_in_a_healthy_worker():
     async with a_channel(10) as (_, channel), worker(channel, ack_wait_s=10, prefetch=10) as jobs:

@@ -59,7 +59,7 @@ class Prefetcher:
         self._batch = 1  # how many the program last asked for at once
         self._message_bytes = 1  # the average in the last frame
         self._arrived = 0  # messages since the program last waited
-        self._busy_since_ms = self._active_ms = self._extended_ms = 0.0
+        self._busy_since_ms = self._adapted_ms = self._active_ms = self._extended_ms = 0.0
         self._gather_until_ms = 0.0  # until then, a slow program waits for a whole batch
         self._turn = 0  # the partition that a slow program asks next
         self._asks_all = False
@@ -183,9 +183,9 @@ class Prefetcher:
 
     async def _wait(self, count: int, timeout_s: float | None) -> SharedMessage | None:
         """Wait until there are ordinary messages or the time is over, or return a suspect."""
-        if not self._wanted:
+        if self._arrived or not self._wanted:
             self._adapt()
-        elif self._suspects.waiting:
+        if self._wanted and self._suspects.waiting:
             # This task may have finished the job for which the first in line is waiting.
             self._filled.wake()
         self._wanted += count
@@ -277,13 +277,16 @@ class Prefetcher:
         if self._prefetch is not None:
             return
         now_ms = self._runtime.monotonic_ms()
-        busy_ms = max(now_ms - self._busy_since_ms, 1e-3)
+        # While other tasks wait, the program is never wholly busy, so its waits count too.
+        since_ms = self._adapted_ms if self._wanted else self._busy_since_ms
+        busy_ms, self._adapted_ms = max(now_ms - since_ms, 1e-3), now_ms
         if taken:
             soon_taken = int(taken * self._hold_ms / 4 / busy_ms)
             self._window = min(soon_taken, max(self._window, 4 * taken), WINDOW_MAX)
         # What misses the batch of a slow program is handed back. Without a short wait, it would get
         # only the partition that answers first, for as long as that has any message.
-        if len(self.workers) > 1 and self._busy_since_ms and busy_ms >= self._hold_ms:
+        is_slow = not self._wanted and self._busy_since_ms and busy_ms >= self._hold_ms
+        if is_slow and len(self.workers) > 1:
             self._gather_until_ms = now_ms + self._hold_ms / 4
 
     def grant(self) -> None:
