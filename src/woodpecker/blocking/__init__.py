@@ -18,10 +18,10 @@ A ``KeyboardInterrupt`` cancels the waiting call. An interrupted iterator from `
 ``consume`` is closed, so resume with a new one. In all other respects, the effects are those of a
 cancellation in asyncio. A subscription stays usable after a ``KeyboardInterrupt``.
 
-``submit`` waits while the queue is full. It returns a ``concurrent.futures.Future``, which cannot be
-cancelled, and sets the errors of its entry or message there. ``flush`` and ``close`` raise every
-failure that nobody has retrieved with ``result`` or ``exception``. Once a writer or producer has
-ended, ``submit`` may also raise the reason itself.
+``submit`` waits while the queue is full, so it needs no ``ready``. It returns a
+``concurrent.futures.Future``, which cannot be cancelled, and sets the errors of its entry or message
+there. ``flush`` and ``close`` raise every failure that nobody has retrieved with ``result`` or
+``exception``. Once a writer or producer has ended, ``submit`` may also raise the reason itself.
 
 The functions of a replica run one at a time in a background thread, and cannot be ``async``.
 
@@ -31,7 +31,6 @@ result, in any thread.
 
 from __future__ import annotations
 
-import functools
 import os
 import threading
 from collections.abc import Iterator
@@ -39,25 +38,27 @@ from concurrent.futures import Future
 from contextlib import suppress
 from datetime import datetime, timedelta
 from importlib import import_module
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from woodpecker.app import client
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.base.runtime.senders import closing_after
 from woodpecker.blocking.arrow import ArrowStream
-from woodpecker.blocking.facade import Handle, Inbox, Shown, Walk, mirror, unchanging
+from woodpecker.blocking.facade import Handle, Shown, Walk, mirror
+from woodpecker.blocking.inbox import Inbox
 from woodpecker.blocking.replica import FunctionsInThread, Replica
 from woodpecker.errors import Closed, WoodpeckerError
 from woodpecker.log import client as client_module
 from woodpecker.log import cursor as cursor_module
 from woodpecker.log import handle as log_module
 from woodpecker.log import objects as objects_module
-from woodpecker.log.entry import Entry, HeaderInput
+from woodpecker.log.entry import Entry, HeaderInput, as_headers
 from woodpecker.log.read.batch import Batch
 from woodpecker.log.replicas.replica import Apply, ReplicaOptions
 from woodpecker.log.replicas.replica_base import UseFile
 from woodpecker.log.storage.url import OptionValue
 from woodpecker.log.write import writer as writer_module
+from woodpecker.log.write.queue import as_payload, cost_of
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.tables.arrow import DecodeFunction, InferRows, OnError, OnUnknownField, PayloadForm
 
@@ -419,6 +420,8 @@ class LogWriter(Handle):
         self._inner = inner
         self._portal = portal
         self._inbox = Inbox(portal, inner._submissions, inner.ready)  # noqa: SLF001  not for users
+        self._committer = inner._committer  # noqa: SLF001  the same
+        self._submit, self._submit_plain = inner._submit, inner._submit_plain  # noqa: SLF001  the same
 
     def __repr__(self) -> str:
         state = "" if self.ended_by is None else f", ended by {type(self.ended_by).__name__}"
@@ -426,7 +429,6 @@ class LogWriter(Handle):
 
     append = mirror(writer_module.LogWriter.append)
     append_many = mirror(writer_module.LogWriter.append_many)
-    ready = mirror(writer_module.LogWriter.ready)
     flush = mirror(writer_module.LogWriter.flush)
     resolve = mirror(writer_module.LogWriter.resolve)
     still_owner = mirror(writer_module.LogWriter.still_owner)
@@ -442,6 +444,13 @@ class LogWriter(Handle):
     @property
     def next_seq(self) -> int:
         """The seq that the next submitted entry will get."""
+        # The loop has yet to see the latest calls, and it updates this number while it is read.
+        if not self._portal.is_inside:
+            with suppress(Closed):
+                return self._portal.call(self._next_seq())
+        return self._inner.next_seq
+
+    async def _next_seq(self) -> int:
         return self._inner.next_seq
 
     @property
@@ -477,14 +486,31 @@ class LogWriter(Handle):
         If the queue is full, the call waits for room. The other errors of
         ``woodpecker.LogWriter.submit`` are set on the future.
         """
-        submit = functools.partial(
-            self._inner.submit,
-            payload if type(payload) is bytes else unchanging(payload),
-            headers=headers and unchanging(headers),
-            timestamp_us=timestamp_us,
-            expect_seq=expect_seq,
-        )
-        return self._inbox.put(submit, payload)
+        is_plain = headers is None and timestamp_us is None and expect_seq is None
+        if is_plain and type(payload) is bytes:
+            return self._inbox.put(self._take_plain, payload, len(payload))
+        try:
+            data, pairs = as_payload(payload), None if headers is None else as_headers(headers)
+        except Exception as error:  # noqa: BLE001  passed to whoever waits for the future
+            return self._inbox.refuse(error)
+        if is_plain:
+            return self._inbox.put(self._take_plain, data, len(data))
+        size_bytes = cost_of(len(data), 1, [pairs] if pairs else None)
+        return self._inbox.put(self._take, (data, pairs, timestamp_us, expect_seq), size_bytes)
+
+    def _take_plain(self, future: Any, payload: bytes) -> None:  # noqa: ANN401  it stands in for asyncio's
+        if not self._submit_plain(future, payload):
+            self._submit(future, as_payload(payload), None, None, None)
+
+    def _take(self, future: Any, entry: tuple[Any, ...]) -> None:  # noqa: ANN401  the same
+        self._submit(future, *entry)
+
+    def ready(self) -> None:
+        """Wait until the queue has room. If the writer has ended, raise the reason.
+
+        ``submit`` waits by itself, and does not need this call.
+        """
+        self._inbox.ready(is_doubtful=self._committer.shut is not None)
 
     def roll(self) -> None:
         """Start a new segment soon, with the log's latest options. Appends continue meanwhile."""

@@ -17,9 +17,8 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
-from types import EllipsisType, TracebackType
+from types import EllipsisType
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -37,7 +36,8 @@ from woodpecker.app import streaming
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.arrow import mirror_stream
 from woodpecker.blocking.channel_replica import ChannelReplica, log_and_runner
-from woodpecker.blocking.facade import Handle, Inbox, Over, Shown, Walk, mirror, next_of, unchanging
+from woodpecker.blocking.facade import Handle, Over, Shown, Walk, mirror, next_of
+from woodpecker.blocking.producer import Producer, Transaction
 from woodpecker.blocking.replica import FunctionsInThread
 from woodpecker.blocking.runner import NEEDS_ASYNCIO, run_in_threads
 from woodpecker.errors import Closed, InvalidRequest
@@ -47,8 +47,6 @@ from woodpecker.streaming.client import channel as channel_module
 from woodpecker.streaming.client import client as client_module
 from woodpecker.streaming.client.messages import (
     Message,
-    Payload,
-    PropertyInput,
     Text,
     TickSignal,
 )
@@ -61,8 +59,6 @@ from woodpecker.streaming.client.read.bounds import StartInput, StartsInput, Sto
 from woodpecker.streaming.client.replicas.options import ReplicaOptions, Until
 from woodpecker.streaming.client.replicas.replica import ApplyList
 from woodpecker.streaming.client.subscriptions import subscription as subscription_module
-from woodpecker.streaming.client.write import producer as producer_module
-from woodpecker.streaming.client.write.conditions import Reads, Since
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 __all__ = [
@@ -709,92 +705,3 @@ class Channel(Shown):
     replicas = mirror(channel_module.Channel.replicas)
     delete_replica = mirror(channel_module.Channel.delete_replica)
     read_point = mirror(channel_module.Channel.read_point)
-
-
-class Producer(Shown, Handle):
-    """The blocking form of ``woodpecker.streaming.Producer``. It is thread-safe."""
-
-    def __init__(self, inner: producer_module.Producer, portal: Portal) -> None:
-        self._inner = inner
-        self._portal = portal
-        self._inbox = Inbox(portal, inner._submissions, inner.ready)  # noqa: SLF001  not for users
-
-    @property
-    def name(self) -> str | None:
-        """The name that was given to ``Channel.producer``, or None."""
-        return self._inner.name
-
-    def open(self) -> Self:
-        """Register the producer with the channel's leader. ``with`` calls this method."""
-        self._portal.call(self._inner.open())
-        return self
-
-    def __enter__(self) -> Self:
-        return self.open()
-
-    send = mirror(producer_module.Producer.send)
-    send_many = mirror(producer_module.Producer.send_many)
-    delete = mirror(producer_module.Producer.delete)
-    ready = mirror(producer_module.Producer.ready)
-    flush = mirror(producer_module.Producer.flush)
-
-    def submit(
-        self,
-        payload: Payload | Message,
-        *,
-        key: Text | None = None,
-        properties: PropertyInput | None = None,
-        type: str | None = None,
-        unchanged_since: Since | EllipsisType = ...,
-        reads: Reads = (),
-    ) -> Future[Position]:
-        """Queue one message, and return a future that gives its position once it is durable.
-
-        If the queue is full, the call waits for room. Other errors are set on the future.
-        """
-        submit = functools.partial(
-            self._inner.submit,
-            unchanging(payload),
-            key=key and unchanging(key),
-            properties=properties and unchanging(properties),
-            type=type,
-            unchanged_since=unchanged_since,
-            reads=reads.copy() if isinstance(reads, set) else unchanging(reads),
-        )
-        return self._inbox.put(submit, getattr(payload, "payload", payload))
-
-    def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
-        """Return a transaction for ``with``. See ``woodpecker.streaming.Producer.transaction``."""
-        return Transaction(self._inner.transaction(keep_alive_s=keep_alive_s), self._portal)
-
-    def close(self) -> None:
-        """Wait for all queued messages, and close. See ``woodpecker.streaming.Producer.close``."""
-        self._portal.close_handle(self._inner.close)
-
-
-class Transaction(Shown):
-    """The blocking form of ``woodpecker.streaming.Transaction``. Use it in ``with``."""
-
-    def __init__(self, inner: producer_module.Transaction, portal: Portal) -> None:
-        self._inner = inner
-        self._portal = portal
-
-    @property
-    def position(self) -> Position | None:
-        """The position of the transaction's first message once it has committed, or None."""
-        return self._inner.position
-
-    send = mirror(producer_module.Transaction.send)
-    send_many = mirror(producer_module.Transaction.send_many)
-
-    def __enter__(self) -> Self:
-        self._portal.call(self._inner.__aenter__())
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._portal.close_handle(lambda: self._inner.__aexit__(kind, error, trace))

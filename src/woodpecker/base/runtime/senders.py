@@ -12,21 +12,19 @@ import warnings
 import weakref
 from collections import Counter, deque
 from collections.abc import Awaitable, Iterator
-from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from copy import copy
 from itertools import islice
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from woodpecker.base.runtime.forks import refuse_after_fork
 from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
+from woodpecker.base.runtime.watched_future import WatchedFuture
 from woodpecker.errors import Closed, Fenced, NotWritten, OutcomeUnknown, WoodpeckerError
 
 LEAVE_S = 10.0
 KEPT_FAILURES = 100_000  # an older one is reported even if its future is looked at later
 _PRUNE_FROM = 64
-
-T = TypeVar("T")
 
 
 class Sender(Protocol):
@@ -46,23 +44,6 @@ class Sender(Protocol):
 
     async def flush(self) -> None:
         """Wait until all entries have an outcome. Raises: WoodpeckerError: a write failed."""
-
-
-class WatchedFuture(Future[T]):
-    """A future for other threads, which knows whether anybody has retrieved its error."""
-
-    is_retrieved = False
-
-    def result(self, timeout: float | None = None) -> T:
-        """See ``concurrent.futures.Future``."""
-        self.exception(timeout)
-        return super().result()
-
-    def exception(self, timeout: float | None = None) -> BaseException | None:
-        """See ``concurrent.futures.Future``."""
-        error = super().exception(timeout)
-        self.is_retrieved = True
-        return error
 
 
 Failed = asyncio.Future[Any] | WatchedFuture[Any]
@@ -109,6 +90,8 @@ class Submissions:
 
     def add_failed(self, future: Failed) -> None:
         """Keep a future that has just been given an error."""
+        # A program that never flushes must still learn that its writer or producer has ended.
+        self.must_wait = True
         if self._is_dismissed:
             future.exception()
             return

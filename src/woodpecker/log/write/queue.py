@@ -93,6 +93,7 @@ class AppendQueue:
         self._bytes = 0
         # The size of the largest item refused since ``ready`` was last called.
         self.refused_bytes = ENTRY_OVERHEAD_BYTES
+        self.promised_seq = -1  # the item that begins here is admitted whatever its size
         self.drafts: deque[Pending] = deque()
         self._now_us = now_us
         self._now_ms = now_ms
@@ -123,6 +124,15 @@ class AppendQueue:
         self._left = left
         self._add_payload(payload)
         self._add_future(future)
+        return True
+
+    def promise_plain(self) -> bool:
+        """Promise the next item room, if the open fast path proves that nothing needs waiting for."""
+        draft = self._filling
+        if draft is None or self._left < self.refused_bytes:
+            return False
+        self.refused_bytes = ENTRY_OVERHEAD_BYTES
+        self.promised_seq = self._next_seq + len(draft.futures) - len(draft.results)
         return True
 
     def admits_plain(self, payload_bytes: int) -> bool:

@@ -27,7 +27,6 @@ class AdmissionQueue:
         self._waiters: deque[_Waiter] = deque()
         self._entering = 0  # admitted appends whose tasks have not resumed yet
         self._appends = 0  # the callers of ``enter`` that have an entry, and have not resumed yet
-        self._promised_seq = -1  # the item that begins here is admitted whatever its size
         self._is_shut = False
 
     @property
@@ -42,7 +41,7 @@ class AdmissionQueue:
     @property
     def keeps_promise(self) -> bool:
         """Whether the next item is admitted whatever its size, because ``ready`` has returned."""
-        return self._promised_seq == self._queue.next_seq and not self._appends
+        return self._queue.promised_seq == self._queue.next_seq and not self._appends
 
     async def ready(self, cost_bytes: int) -> None:
         """Wait until an item of this cost fits and no append waits. Then promise the next item room."""
@@ -53,7 +52,7 @@ class AdmissionQueue:
                     await self._wait(0)
                 else:
                     await asyncio.sleep(0)  # noqa: TID251  only lets the admitted appends resume
-        self._promised_seq = self._queue.next_seq
+        self._queue.promised_seq = self._queue.next_seq
 
     async def enter(self, cost_bytes: int) -> None:
         """Wait for space. The caller must queue its entry before it awaits anything else."""

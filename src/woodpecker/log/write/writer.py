@@ -108,8 +108,8 @@ class LogWriter(WriterControl):
                 outcome = self._append_alone(payload)
                 if outcome is not None:
                     return outcome if isinstance(outcome, int) else await outcome
-            future = self._submit_plain(payload)
-            if future is not None:
+            future = self._new_future()
+            if self._submit_plain(future, payload):
                 quick: int = await future
                 return quick
         data = as_payload(payload)
@@ -117,7 +117,9 @@ class LogWriter(WriterControl):
         size = cost_of(len(data), 1, None if pairs is None else [pairs])
         if not self._committer.room.is_open(size):
             await self._wait_for_room(size)
-        seq: int = await self._submit(data, pairs, timestamp_us, expect_seq)
+        future = self._new_future()
+        self._put(future, data, pairs, timestamp_us, expect_seq)
+        seq: int = await future
         return seq
 
     def submit(
@@ -137,14 +139,22 @@ class LogWriter(WriterControl):
         Raises:
             Overloaded: The queue is full. Await ``ready()`` and submit the entry again.
         """
-        if headers is None and timestamp_us is None and expect_seq is None:
-            future = self._submit_plain(payload)
-            if future is not None:
+        future = self._new_future()
+        if headers is None and timestamp_us is None and expect_seq is None:  # noqa: SIM102  as in ``append``
+            if self._submit_plain(future, payload):
                 return future
         data = as_payload(payload)
         pairs = None if headers is None else as_headers(headers)
-        self._admit(cost_of(len(data), 1, None if pairs is None else [pairs]))
-        return self._submit(data, pairs, timestamp_us, expect_seq)
+        self._submit(future, data, pairs, timestamp_us, expect_seq)
+        return future
+
+    def _submit(
+        self, future: asyncio.Future[Any], data: bytes, headers: Headers | None,
+        timestamp_us: int | None, expect_seq: int | None,
+    ) -> None:  # fmt: skip
+        """Queue an entry whose outcome is set on ``future``. The blocking API brings its own."""
+        self._admit(cost_of(len(data), 1, None if headers is None else [headers]))
+        self._put(future, data, headers, timestamp_us, expect_seq)
 
     def _admit(self, cost_bytes: int) -> None:
         """Raise Overloaded if a submitted item does not fit, or would overtake a waiting append."""
@@ -157,27 +167,26 @@ class LogWriter(WriterControl):
         elif not committer.room.keeps_promise:
             raise self._queue.overloaded(cost_bytes)
 
-    def _submit_plain(self, payload: Payload) -> asyncio.Future[Any] | None:
-        """Queue one entry on the fast path, or return None if it needs the full checks."""
+    def _submit_plain(self, future: asyncio.Future[Any], payload: Payload) -> bool:
+        """Queue one entry on the fast path, or return False if it needs the full checks."""
         if type(payload) is not bytes:
-            return None
-        future = self._new_future()
+            return False
         if not (self._put_plain(payload, future) or self._committer.put_first(payload, future)):
-            return None
+            return False
         if not self._committer.is_kicked:
             self._committer.kick()
-        return future
+        return True
 
-    def _submit(
+    def _put(
         self,
+        future: asyncio.Future[Any],
         data: bytes,
         headers: Headers | None,
         timestamp_us: int | None,
         expect_seq: int | None,
-    ) -> asyncio.Future[Any]:
+    ) -> None:
         if self._committer.shut is not None:
             raise copy(self._committer.shut)
-        future = self._new_future()
         self._check_expected(expect_seq)
         self._committer.reserve(len(data))
         if timestamp_us is not None:
@@ -191,7 +200,6 @@ class LogWriter(WriterControl):
             timestamps=None if timestamp_us is None else [timestamp_us],
         )
         self._committer.kick()
-        return future
 
     async def append_many(
         self,
@@ -357,6 +365,8 @@ class LogWriter(WriterControl):
         A ``submit`` or ``submit_many`` directly after it never finds the queue full, whatever its
         size.
         """
+        if self._queue.promise_plain():
+            return
         refused, self._queue.refused_bytes = self._queue.refused_bytes, ENTRY_OVERHEAD_BYTES
         if self._committer.shut is None:
             await self._committer.room.ready(refused)

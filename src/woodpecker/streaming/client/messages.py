@@ -312,6 +312,14 @@ class Message:
     def _too_large(self, what: str, size: int, limit: int) -> InvalidRequest:
         return InvalidRequest(f"{self!r}: {what} of {size} bytes; at most {limit} are allowed")
 
+    def snapshot(self) -> Item:
+        """Internal: return what is sent of it, which no later change of its attributes reaches."""
+        if not (pairs := self.pairs):
+            return item_of(self.payload, self.key, None, self.type)
+        made = Message(self.payload, key=self.key, type=self.type)
+        made._properties = pairs
+        return made
+
     def piece(self, first: int, end: int) -> Message:
         """Internal: return a part of the payload. The first part also has the other fields."""
         part = self.payload[first:end]
@@ -365,18 +373,21 @@ Item = Message | Keyed | bytes
 
 
 def item_of(
-    payload: Payload | Item, key: Text | None, properties: PropertyInput | None, type_: str | None
+    payload: Payload | Message,
+    key: Text | None,
+    properties: PropertyInput | None,
+    type_: str | None,
 ) -> Item:
     """Combine the arguments of ``send``, and copy those that may change. Raises: InvalidRequest."""
     if type(payload) is bytes and properties is None and type_ is None:
         if not key:
             return payload
         return Keyed(payload, key if type(key) is bytes else as_bytes(key, "a key"))
-    if not isinstance(payload, (Message, Keyed)):
+    if not isinstance(payload, Message):
         return Message(payload, key=key, properties=properties, type=type_)
     if key is not None or properties is not None or type_ is not None:
         raise InvalidRequest("key, properties and type belong in the Message that is given")
-    return payload
+    return payload.snapshot()
 
 
 def as_item(item: Payload | Message) -> Item:

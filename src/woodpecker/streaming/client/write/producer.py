@@ -320,16 +320,19 @@ class Producer:
         """
         message = item_of(payload, key, properties, type)
         future = self.session.new_future()
-        self._submit(future, message, unchanged_since, reads)
+        if unchanged_since is ... and reads == ():
+            self._submit(future, message)
+        else:
+            self._submit(future, message, condition_of(unchanged_since, reads, 1, self._settings))
         return future
 
     def _submit(
-        self, future: asyncio.Future[Any], message: Item, since: Since | EllipsisType, reads: Reads
+        self, future: asyncio.Future[Any], message: Item, condition: Condition | None = None
     ) -> None:
         """Queue a message whose outcome is set on ``future``. The blocking API brings its own."""
-        part, condition = self, None
-        if since is not ... or reads != ():
-            part, condition = self._conditional([message], since, reads)
+        part = self
+        if condition is not None:
+            part = self._conditional([message], condition)
         elif self._route is not None:
             part = self._route(message)
         session = part._session  # noqa: SLF001  its own class
@@ -450,7 +453,8 @@ class Producer:
     ) -> Any:  # noqa: ANN401  as ``_put``  # fmt: skip
         if ephemeral:
             raise InvalidRequest("an ephemeral message is not stored, so it has no unchanged_since")
-        part, condition = self._conditional(messages, since, reads)
+        condition = condition_of(since, reads, len(messages), self._settings)
+        part = self._conditional(messages, condition)
         session = part.session
         size_bytes = part.check_batch(messages) + condition.size_bytes
         divided_by = session.divided_by
@@ -459,12 +463,9 @@ class Producer:
             messages, size_bytes, divided_by, count=count, is_open=True, condition=condition
         )
 
-    def _conditional(
-        self, messages: list[Item], since: Since | EllipsisType, reads: Reads
-    ) -> tuple[Producer, Condition]:
-        """Return the producer and the condition for a call. Raises: InvalidRequest, Conflict."""
-        settings = self._env.settings
-        condition = condition_of(since, reads, len(messages), settings)
+    def _conditional(self, messages: list[Item], condition: Condition) -> Producer:
+        """Return the producer for a call with a condition. Raises: InvalidRequest, Conflict."""
+        settings = self._settings
         if not messages:
             raise InvalidRequest("a call with unchanged_since needs a message to write")
         if len(messages) == 1 and self._is_large(messages[0]):
@@ -476,7 +477,7 @@ class Producer:
             raise InvalidRequest(
                 f'the keys in reads exceed {settings.chunk_from_bytes} bytes: use reads="all"'
             )
-        return self._part_with(messages, condition), condition
+        return self._part_with(messages, condition)
 
     def _part_with(self, messages: list[Item], condition: Condition) -> Producer:
         """Return the producer of the partition to which a call with a condition belongs."""

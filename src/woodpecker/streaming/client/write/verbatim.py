@@ -27,6 +27,10 @@ class Verbatim(Message):
     def check(self, settings: StreamSettings) -> None:
         """Accept the message."""
 
+    def snapshot(self) -> Message:
+        """Return the message itself, which nobody changes."""
+        return self
+
     def piece(self, first: int, end: int) -> Message:
         """Return a part of the payload. The first part carries everything else."""
         if first:
