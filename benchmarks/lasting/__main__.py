@@ -24,6 +24,7 @@ CASES = {
     "flood": "--rate 0 --seconds 300",
     "native": "--rate 0 --seconds 300 --client native",
     "rows": "--load rows --seconds 60",
+    "pause": "--disk --load rows --pause 20 --keep 24GB --read-seconds 0",
     "small": "--rate 0 --seconds 300 --size 200",
     "wide": "--rate 0 --seconds 300 --partitions 1000",
     "quorum": "--rate 0 --seconds 300 --quorum",

@@ -11,6 +11,7 @@ BULK = (
     "debt_mb", "slices", "client_cores",
 )  # fmt: skip
 READS = ("one_partition_mb_s", "one_partition_cpu_s_per_gb", "all_partitions_mb_s", "slices")
+PAUSE = ("mb_s", "followed_mb_s", "behind_mb", "whole_returned_s", "whole_mb_s", "quiet_p99_ms")
 FLEET = ("acked_s", "slowest_s", "p50_ms", "p99_ms", "light_p99_ms", "cores", "memory_mb")
 FAILOVER = ("whole_worst_p99_ms", "whole_recovered_s", "whole_p50_ms", "whole_memory_mb")
 
@@ -25,6 +26,7 @@ class Case:
     has_anchor: bool = False
     keep_bytes: int | None = None
     read_s: float = 0
+    pause_s: float = 0
     settings: str = ""
     shown: tuple[str, ...] = BULK
 
@@ -34,6 +36,8 @@ OWN_LOG, STEADY = replace(ROWS, partitions=1, own_log=True), replace(FLOOD, mb_s
 # A log that is not archived is steady within seconds. The others free space every 30 s, and their
 # last third includes the second time.
 ARCHIVED_S, KEEP_BYTES = 66, 2 * 10**9
+# The topic keeps enough for a consumer that never returns.
+PAUSED = {"is_on_disk": True, "keep_bytes": 24 * 10**9, "pause_s": 20, "shown": PAUSE}
 CASES = {
     "own-bucket": Case(OWN_LOG, 15, has_anchor=True),
     "own-bucket-submit": Case(replace(OWN_LOG, call="submit"), 15, has_anchor=True),
@@ -53,6 +57,8 @@ CASES = {
     "steady-shards-bucket": Case(replace(ROWS, mb_s=60), 24),
     # A release that joins all slices has joined most of these by the time they are read.
     "catch-up": Case(STEADY, 30, read_s=3, settings="archive_slice_bytes=32000000", shown=READS),
+    "pause-disk": Case(ROWS, 180, **PAUSED),
+    "pause-kafka-disk": Case(FLOOD, 180, **PAUSED),
     "ordinary": Case(replace(FLEETS["ordinary"], every_s=5), 15, shown=FLEET),
     "overload": Case(replace(FLEETS["overload"], every_s=5), 30, shown=FLEET),
     "crowd": Case(FLEETS["crowd"], 120, is_on_disk=True, shown=FLEET),

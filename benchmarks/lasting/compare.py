@@ -88,9 +88,11 @@ def parse():
 
 def chosen(name, given):
     case = CASES[name]
+    seconds = given.seconds or case.seconds * given.scale
     return replace(
         case,
-        seconds=given.seconds or case.seconds * given.scale,
+        seconds=seconds,
+        pause_s=case.pause_s * seconds / case.seconds,
         keep_bytes=case.keep_bytes and int(case.keep_bytes * given.scale),
     )
 
@@ -139,6 +141,7 @@ async def measure(case, system, bucket, release, rows):
             keep_bytes=keep_bytes,
             slice_bytes=JOINED_BYTES if system == "joining" else None,
             read_s=case.read_s,
+            pause_s=case.pause_s,
             wrapper=wrapper,
         )
         is_peer = system == "anchor"
@@ -173,7 +176,8 @@ def summary(case, rows, errors):
         elif row.note.startswith(FAILED) or row.figures.get("errors"):
             errors = [*errors, row.note.removeprefix(FAILED)]
     early_mb = sum(one.get("mb_s", 0) for one in over_time[: len(over_time) * 2 // 3])
-    if over_time and early_mb * over_time[0]["second"] * 1e6 < (case.keep_bytes or 0):
+    full_bytes = 0 if case.pause_s else case.keep_bytes or 0
+    if over_time and early_mb * over_time[0]["second"] * 1e6 < full_bytes:
         notes.append("the topic was not full when the last third began: give more --seconds")
     return {"figures": figures, "notes": notes, "errors": errors, "over_time": over_time}
 

@@ -53,6 +53,7 @@ class LastingPlan:
         keep_bytes: the size limit of the busy topic, over all its partitions.
         slice_bytes: a size of joined slices that the run reaches, so that merging can be judged.
         read_s: the time limit of each read after the load. With 0, nothing is read.
+        pause_s: for how long the busy topic's consumer is stopped, after a sixth of the run.
         has_peer: whether Kafka gets the same load, or a plain log if it is one of rows.
         checkouts: source trees whose servers are measured in turn, instead of this one's. Rows are
             also sent and followed by their clients.
@@ -66,6 +67,7 @@ class LastingPlan:
     keep_bytes: int | None = None
     slice_bytes: int | None = None
     read_s: float = 0.0
+    pause_s: float = 0.0
     is_quorum: bool = False
     has_peer: bool = False
     checkouts: Sequence[Path] = ()
@@ -77,6 +79,10 @@ class LastingPlan:
             raise InvalidRequest(f"--client {self.client!r}: choose one of {', '.join(CLIENTS)}")
         if not all(0 <= value < inf for value in (self.load.mb_s, self.seconds, self.read_s)):
             raise InvalidRequest("--rate, --seconds and --read-seconds must be finite numbers")
+        if not 0 <= self.pause_s <= self.seconds / 3:
+            raise InvalidRequest("--pause: give at most a third of --seconds")
+        if self.pause_s and self.load.connections:
+            raise InvalidRequest(f"--load {self.load.unit} has no consumer: leave out --pause")
         if self.load.call:
             self._check_rows()
         elif self.load.own_log or self.load.in_flight_bytes:
@@ -92,6 +98,11 @@ class LastingPlan:
                 "leave out --rate, --quorum and --client"
             )
         check_checkouts(self.checkouts)
+
+    @property
+    def resumed_s(self) -> float:
+        """The second of the run at which the pause ends."""
+        return self.seconds / 6 + self.pause_s
 
     def _check_rows(self) -> None:
         if self.client != "native":

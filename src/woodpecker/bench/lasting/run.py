@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import signal
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import (
@@ -18,6 +19,7 @@ from pathlib import Path
 
 from woodpecker.app.streaming import connect
 from woodpecker.base.host.machine import cpu_seconds_of, now
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.append import Say
 from woodpecker.bench.lasting import samples as judged
 from woodpecker.bench.lasting import table
@@ -35,8 +37,9 @@ LEAST_ROWS, MOST_ROWS, ROW_S = 6, 180, 10
 SAMPLE_S = 2.0  # Each sample costs the server some milliseconds.
 ROWS_SCRIPT = str(Path(__file__).with_name("rows.py"))
 COLUMNS = (
-    "second", "mb_s", "p50_ms", "p99_ms", "quiet_p99_ms", "debt_mb", "merge_debt_mb", "unsettled",
-    "slowed", "cores", "memory_mb", "stored_mb", "written_mb_s", "fetched_mb_s", "requests_s",
+    "second", "mb_s", "behind_mb", "p50_ms", "p99_ms", "quiet_p99_ms", "debt_mb", "merge_debt_mb",
+    "unsettled", "slowed", "cores", "memory_mb", "stored_mb", "written_mb_s", "fetched_mb_s",
+    "requests_s",
 )  # fmt: skip
 
 
@@ -90,6 +93,16 @@ class _Client:
         """Let a client with the role ``read`` begin."""
         assert self.process.stdin is not None
         self.process.stdin.close()
+
+    async def pause(self, after_s: float, for_s: float) -> None:
+        """Stop the process for a while."""
+        await asyncio.sleep(after_s)
+        with suppress(ProcessLookupError):
+            self.process.send_signal(signal.SIGSTOP)
+            try:
+                await asyncio.sleep(for_s)
+            finally:
+                self.process.send_signal(signal.SIGCONT)
 
     def take_latencies(self) -> list[float]:
         taken, self._latencies = self._latencies, []
@@ -200,6 +213,7 @@ class _Watch:
     def __init__(self, server: Server, clients: list[_Client]) -> None:
         self._server = server
         self._clients = clients
+        self._followers = {one.job.load: one for one in clients if one.job.role == "follow"}
         self._stored_bytes = 0
         self._begun = now()
 
@@ -208,7 +222,10 @@ class _Watch:
         count = min(MOST_ROWS, max(LEAST_ROWS, int(plan.seconds / ROW_S) // 3 * 3))
         steps = max(1, round(plan.seconds / count / SAMPLE_S))
         samples = [await self._sample()]
-        sizing = asyncio.create_task(self._follow_size(min(ROW_S, plan.seconds / count)))
+        tasks = [asyncio.create_task(self._follow_size(min(ROW_S, plan.seconds / count)))]
+        if paused := self._followers.get(plan.load) if plan.pause_s else None:
+            pausing = paused.pause(plan.resumed_s - plan.pause_s, plan.pause_s)
+            tasks.append(asyncio.create_task(pausing))
         try:
             for number in range(1, count * steps + 1):
                 second = plan.seconds * number / (count * steps)
@@ -218,17 +235,22 @@ class _Watch:
                     figures = {"second": second, **judged.span_figures(samples[-steps - 1 :])}
                     yield Row(name=f"until {second:.1f} s", figures=figures)
         finally:
-            sizing.cancel()
+            await cancel_and_wait(*tasks)
         reasons = judged.failures(samples, plan.load.mb_s)
         if plan.slice_bytes is not None and self._server.http:
             reasons += judged.merging_failures(samples)
         if plan.keep_bytes is not None:
             reasons += judged.size_failures(samples, plan.keep_bytes)
+        whole = judged.whole_run_figures(samples)
+        if paused and (back_s := judged.returned_s(samples, plan.resumed_s)) is not None:
+            whole["returned_s"] = back_s
+        elif paused:
+            reasons.append("the consumer did not return after its pause")
         verdict = "; ".join(reasons)
         if verdict and self._server.http:
             verdict = FAILED + verdict
         errors = "; ".join(filter(None, (one.progress.last_error for one in self._clients)))
-        yield Row(name="whole run", figures=judged.whole_run_figures(samples), note=errors)
+        yield Row(name="whole run", figures=whole, note=errors)
         yield Row(name="last third", figures=judged.last_third_figures(samples), note=verdict)
 
     async def _follow_size(self, every_s: float) -> None:
@@ -242,13 +264,13 @@ class _Watch:
         counts = await asyncio.to_thread(self._server.counts)
         for client in self._clients:
             client.check()
-        producer = self._clients[-1]
-        followers = {one.job.load: one for one in self._clients if one.job.role == "follow"}
+        producer, followers = self._clients[-1], self._followers
         timed, quiet = followers.get(producer.job.load, producer), followers.get(QUIET)
         if not producer.job.load.connections:
             counts["acknowledged"] = producer.done_bytes
         if timed is not producer:
             counts["followed"] = timed.done_bytes
+            counts["behind"] = max(0, producer.done_bytes - timed.done_bytes)
         if producer.progress.written_bytes:
             counts["written"] = producer.progress.written_bytes
         counts |= {

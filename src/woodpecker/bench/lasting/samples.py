@@ -17,6 +17,7 @@ HARMLESS_DEBT_MB = 32
 MOST_MERGING_GROWTH = 1.25
 # The store and the caches have levelled off this long after a topic has reached its size limit.
 LEVEL_AFTER_S, MOST_SIZE_GROWTH = 300, 1.25
+RETURNED_S = 1.0  # A consumer is back once it lacks only what is written in this time.
 
 # Each figure with its count and its unit. A server that lacks a count has no such figure.
 RATES = {
@@ -35,6 +36,7 @@ RATES = {
     "reads_s": ("reads", 1),
 }
 PEAKS = {
+    "behind_mb": ("behind", 1e6),
     "debt_mb": ("debt", 1e6),
     "merge_debt_mb": ("merge_debt", 1e6),
     "unsettled": ("unsettled", 1),
@@ -118,6 +120,13 @@ def whole_run_figures(samples: Sequence[Sample]) -> dict[str, float]:
         found["reopened_logs"] = last["terms"] - first["terms"]
         found["coordinator_changes"] = len({one.counts.get("epochs") for one in samples}) - 1
     return found
+
+
+def returned_s(samples: Sequence[Sample], resumed_s: float) -> float | None:
+    """Return how long after the end of its pause the consumer was back, if it ever was."""
+    near_bytes = RETURNED_S * _rate(samples, "acknowledged")
+    near = (one.at_s - resumed_s for one in samples if one.counts["behind"] <= near_bytes)
+    return next((after_s for after_s in near if after_s >= 0), None)
 
 
 def failures(samples: Sequence[Sample], offered_mb_s: float) -> list[str]:

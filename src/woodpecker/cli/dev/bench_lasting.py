@@ -24,6 +24,7 @@ NOT_FOR_FLEETS = {
     "call",
     "own_log",
     "in_flight",
+    "pause",
 }
 
 LastingLoad = Annotated[
@@ -102,6 +103,12 @@ InFlight = Annotated[
         help="The size of the rows that wait for their acknowledgement. [default: 64MiB]",
     ),
 ]
+Pause = Annotated[
+    float,
+    typer.Option(
+        min=0, metavar="SECONDS", help="Stop the consumer for this long, and time its return."
+    ),
+]
 
 
 @measuring
@@ -127,6 +134,7 @@ def lasting(
     call: Call = None,
     own_log: OwnLog = False,
     in_flight: InFlight = None,
+    pause: Pause = 0,
 ) -> None:
     """Measure whether a server keeps its speed under a load that lasts for minutes.
 
@@ -167,6 +175,7 @@ def lasting(
         keep_bytes=keep,
         slice_bytes=slice_bytes,
         read_s=0 if usual.connections else read_seconds,
+        pause_s=pause,
         is_quorum=quorum,
         has_peer=peer,
         checkouts=checkout or (),
