@@ -7,6 +7,7 @@ from woodpecker.bench.lasting.samples import (
     failures,
     last_third_figures,
     merging_failures,
+    returned_s,
     size_failures,
 )
 
@@ -91,3 +92,15 @@ def test_a_limited_store_must_level_off_in_a_long_run(seconds, stored_mb, expect
         for s in range(seconds + 1)
     ]
     assert size_failures(samples, 10**9) == expected
+
+
+@pytest.mark.parametrize(("gained_mb_s", "expected"), [(60, 19), (1, None)])
+def test_a_paused_consumer_has_returned_once_it_lacks_only_a_second(gained_mb_s, expected):
+    def behind_mb(second):
+        return max(0, min((second - 30) * 60, 1200 - (second - 50) * gained_mb_s))
+
+    samples = [
+        Sample(at_s=s, counts={"acknowledged": s * 60e6, "behind": behind_mb(s) * 1e6})
+        for s in range(181)
+    ]
+    assert returned_s(samples, 50) == expected

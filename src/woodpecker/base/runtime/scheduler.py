@@ -8,7 +8,8 @@ A *turn* is the permission to start one piece of work. Three decisions are made 
 
 1. How much starts in one iteration: ``ITERATION_US``, plus what the ``BurstAllowance`` has saved.
 2. Which kind goes next: the ``Queue`` that has had the least time for its weight, so that a flood
-   of one kind cannot starve the others.
+   of one kind cannot starve the others. Heavy producers also give way to consumers that lag (see
+   ``Precedence``).
 3. Which client of that kind goes next: the one whose turn would end first (see ``Account``), so
    that a heavy client cannot delay the light ones.
 
@@ -38,6 +39,15 @@ LONG_ITERATION_US, MOST_DEBT_US = 20_000, 100_000
 LEAST_TURN_US = 5
 # After this wait, a turn has at least the producers' weight. Clients give up after 10 s or more.
 PATIENCE_S = 6.0
+# Consumers that lag may read this many bytes for each that is produced. Reading is the cheaper, so
+# that leaves producers about a third of the time.
+LEAD = 3
+WRITTEN_BATCH_US, WRITTEN_BYTES_PER_US = 25, 256
+# A producer's shorter turns never give way, and a longer one only until so much is made up for.
+HEAVY_US, MOST_OWED_US = 1_500, 100_000
+# Reading keeps their precedence alive for at most so much other work. An empty iteration counts too.
+MOST_GRACE_US, EMPTY_ITERATION_US = 8_000, 200
+FORGIVEN_S = 1.0  # What was produced while no such consumer read for this long is not made up for.
 
 
 class Kind(StrEnum):
@@ -173,6 +183,54 @@ class Queue:
         return asyncio.get_running_loop().time() - min(turn[2] for turn in self.turns)
 
 
+class Precedence:
+    """Decides when heavy producers give way to consumers that lag.
+
+    Weights alone cannot do that. Each step of such a consumer passes the store, its outbox and the
+    network, so it is rarely in its queue, and producers take megabytes in the iterations between.
+    Its place is therefore kept for a few iterations after each step, like that of a process in an
+    anticipatory disk scheduler. The loop never sleeps meanwhile, so producers continue almost at
+    once if the consumer waits for its client, its link or the store.
+
+    What is read counts as the time that it took to write.
+    """
+
+    def __init__(self, queues: dict[Kind, Queue]) -> None:
+        self._producers = queues[Kind.PRODUCE]
+        self._others = [queues[kind] for kind in Kind if kind not in (Kind.PRODUCE, Kind.CATCH_UP)]
+        self._owed_us = self._grace_us = 0
+        self._read_s = -inf
+        # The work that has been taken into account.
+        self._produced_us = self._other_us = 0
+
+    def is_due(self) -> bool:
+        """Return whether such consumers are at work, and have had less than their ``LEAD``."""
+        return self._grace_us > 0 and self._update_grace() > 0 and self._update_owed() > 0
+
+    def note_read(self, size_bytes: int, batches: int, now_s: float) -> None:
+        """Count a step of a consumer that lags."""
+        read_us = WRITTEN_BATCH_US * batches + size_bytes // WRITTEN_BYTES_PER_US
+        owed_us, before_s, self._read_s = self._update_owed(), self._read_s, now_s
+        self._owed_us = max(owed_us - read_us, 0) if now_s - before_s < FORGIVEN_S else 0
+        self._grace_us = min(self._update_grace() + read_us, MOST_GRACE_US)
+
+    def note_iteration(self) -> None:
+        """Shorten the grace."""
+        self._grace_us = max(self._grace_us - EMPTY_ITERATION_US, 0)
+
+    def _update_owed(self) -> int:
+        before_us, self._produced_us = self._produced_us, self._producers.work_us
+        self._owed_us = min(self._owed_us + LEAD * (self._produced_us - before_us), MOST_OWED_US)
+        return self._owed_us
+
+    def _update_grace(self) -> int:
+        # If only iterations counted, a slow consumer could keep producers out of a full loop.
+        before_us, self._other_us = self._other_us, sum(map(_WORK, self._others))
+        self._grace_us = max(self._grace_us - (self._other_us - before_us), 0)
+        return self._grace_us
+
+
+_WORK = attrgetter("work_us")
 _USED = attrgetter("used_us")
 
 
@@ -195,6 +253,7 @@ class Scheduler:
         # This grows across iterations until it is full, so a quiet server rarely has to reset it.
         self._spent_us = 0
         self._bursts = BurstAllowance()
+        self._precedence = Precedence(self.queues)
         self._is_scheduled = False
 
     def charge(self, kind: Kind, cost_us: int, account: Account | None = None) -> None:
@@ -208,6 +267,13 @@ class Scheduler:
             # Only ``_run`` resets the count, so it is needed even if nobody waits.
             self._run_soon()
             self.has_room = self._spent_us < ITERATION_US + self._bursts.available_us
+
+    def note_lagging_read(self, size_bytes: int, batches: int = 1) -> None:
+        """Note what was just read for a consumer that lags, so that it can gain on the producers."""
+        self._precedence.note_read(size_bytes, batches, asyncio.get_running_loop().time())
+        if self._precedence.is_due():
+            self.has_room = False
+            self._run_soon()
 
     def join(
         self, kind: Kind, start: Callable[[], None], account: Account | None = None,
@@ -260,15 +326,26 @@ class Scheduler:
         now_s = asyncio.get_running_loop().time()
         self._bursts.spend(self._spent_us, now_s)
         self._spent_us, most_us = 0, ITERATION_US + self._bursts.available_us
+        self._precedence.note_iteration()
         try:
-            while self._waiting and self._spent_us < most_us:
-                self._start_next(min(self._waiting, key=_USED), now_s)
+            while self._waiting and self._spent_us < most_us and (queue := self._next_queue()):
+                self._start_next(queue, now_s)
         finally:
             # The event loop reports an error of one turn, and the others must still get theirs.
-            self.has_room = not self._waiting and self._spent_us < most_us
+            is_taken = bool(self._waiting) or self._precedence.is_due()
+            self.has_room = not is_taken and self._spent_us < most_us
             self._is_scheduled = False
-            if self._waiting or self._spent_us >= ITERATION_US:
+            if is_taken or self._spent_us >= ITERATION_US:
                 self._run_soon()
+
+    def _next_queue(self) -> Queue | None:
+        queue = min(self._waiting, key=_USED)
+        if self._precedence.is_due() and queue is self.queues[Kind.PRODUCE]:
+            end_us, _, _, start_us, _ = queue.turns[0]
+            if end_us - start_us >= HEAVY_US:
+                others = (other for other in self._waiting if other is not queue)
+                return min(others, key=_USED, default=None)
+        return queue
 
     def _start_next(self, queue: Queue, now_s: float) -> None:
         clients = len(queue.turns)

@@ -85,6 +85,7 @@ UpFlags = Annotated[
     list[str] | None,
     typer.Option(metavar="--FLAG=VALUE", help="Pass this to `woodpecker up`. Can be repeated."),
 ]
+Quorum = Annotated[bool, typer.Option("--quorum", help="Run three members in mode quorum.")]
 Peer = Annotated[
     bool, typer.Option("--peer", help="Also measure Apache Kafka, or for rows a plain log.")
 ]
@@ -122,9 +123,7 @@ def lasting(
     seconds: LastingSeconds = 180,
     keep: TopicLimit = None,
     read_seconds: ReadSeconds = 30,
-    quorum: Annotated[
-        bool, typer.Option("--quorum", help="Run three members in mode quorum.")
-    ] = False,
+    quorum: Quorum = False,
     peer: Peer = False,
     checkout: Checkouts = None,
     up_flag: UpFlags = None,

@@ -600,6 +600,8 @@ class _FetchPoll:
         # Waiting is useless while a partition has a backlog.
         if read.next_offset < end:
             self._is_due = True
+            if size:
+                self._context.scheduler.note_lagging_read(size, len(found.batches))
         return size
 
     def _describe(self, read: _Read, asked: FetchPartition, found: Fetched, stable: int) -> None:

@@ -10,9 +10,13 @@ import pytest
 from woodpecker.base.runtime.scheduler import (
     BURST_SHARE,
     BURST_US,
+    EMPTY_ITERATION_US,
     ITERATION_US,
+    LEAD,
+    MOST_GRACE_US,
     PATIENCE_S,
     WEIGHTS,
+    WRITTEN_BYTES_PER_US,
     Account,
     Kind,
     Scheduler,
@@ -216,3 +220,69 @@ async def test_long_computations_take_turns_instead_of_one_step_each_in_every_it
         await asyncio.sleep(0)
         most = max(most, len(steps) - before)
     assert len(steps) == 250 and most <= ITERATION_US / (TURN_WORK * WORK_US) + 1
+
+
+async def read_behind(scheduler, steps, size_bytes, *, every):
+    """Be a consumer that lags, and is outside the scheduler for some iterations after each step."""
+    for _ in range(steps):
+        scheduler.note_lagging_read(size_bytes)
+        for _ in range(every):
+            await asyncio.sleep(0)
+    return steps * size_bytes // WRITTEN_BYTES_PER_US
+
+
+@pytest.mark.parametrize("producers", [1, 20])
+@on_virtual_time
+async def test_a_consumer_that_lags_gets_its_lead_although_it_is_never_in_its_queue(producers):
+    busy = Busy(Scheduler())
+    for _ in range(producers):
+        busy.add("flood", Kind.PRODUCE, 10_000)
+    await read_behind(busy.scheduler, 1, 0, every=producers)
+    busy.used_us.clear()
+    read_us = await read_behind(busy.scheduler, 1_000, 256 << 10, every=4)
+    assert read_us / (await busy.run(0))["flood"] == pytest.approx(LEAD, rel=0.1)
+
+
+@on_virtual_time
+async def test_a_flood_waits_only_a_few_empty_iterations_for_a_consumer_that_does_not_come_back():
+    busy = Busy(Scheduler())
+    busy.add("flood", Kind.PRODUCE, 30_000)
+    await read_behind(busy.scheduler, 10, 4 << 20, every=1)
+    await read_behind(busy.scheduler, 1, 0, every=MOST_GRACE_US // EMPTY_ITERATION_US)
+    busy.used_us.clear()
+    assert (await busy.run(10))["flood"] == 10 * 30_000
+    await asyncio.sleep(1)
+    assert busy.scheduler.has_room
+
+
+@on_virtual_time
+async def test_a_slow_consumer_takes_only_its_own_time_from_the_producers_of_a_full_server():
+    busy = Busy(Scheduler())
+    busy.add("flood", Kind.PRODUCE, 2_000)
+    busy.add("others", Kind.COMMIT, 100)
+    read_us = await read_behind(busy.scheduler, 200, 256 << 10, every=2)
+    used_us, ratio = await busy.run(0), WEIGHTS[Kind.PRODUCE] / WEIGHTS[Kind.COMMIT]
+    assert used_us["flood"] + read_us >= used_us.total() * ratio / (ratio + 1)
+
+
+@pytest.mark.parametrize(("cost_us", "is_beside_flood"), [(10_000, False), (100, True)])
+@on_virtual_time
+async def test_a_modest_producer_does_not_wait_for_a_consumer_that_lags(cost_us, is_beside_flood):
+    busy, account = Busy(scheduler := Scheduler()), Account()
+    if is_beside_flood:
+        busy.add("flood", Kind.PRODUCE, 30_000)
+    for _ in range(10):
+        await read_behind(scheduler, 40, 256 << 10, every=2)
+        turn = asyncio.ensure_future(scheduler.turn(Kind.PRODUCE, cost_us, account))
+        await read_behind(scheduler, 2, 256 << 10, every=2)
+        assert turn.done()
+    busy.is_stopped = True
+
+
+@on_virtual_time
+async def test_producers_owe_nothing_to_a_consumer_that_begins_to_read():
+    scheduler = Scheduler()
+    scheduler.charge(Kind.PRODUCE, 1_000_000)
+    await asyncio.sleep(60)
+    await read_behind(scheduler, 2, 256 << 10, every=1)
+    assert scheduler.has_room

@@ -4,6 +4,7 @@ A consumer is in one of three states. At the tail it has no task, and each batch
 when it is acknowledged. When it runs out of credit it falls behind, and keeps only its position in the
 tail buffer. When the buffer no longer reaches back to that position, a task reads the archive and
 the log until the consumer can attach again. A slow consumer never delays producers or others.
+While it lags and has credit, heavy producers give way to it (``Precedence`` in the scheduler).
 
 ``Progress`` and tick signals pass only messages that were sent, were filtered out, or belong to
 other channels [C31]. Otherwise a client that resumes from there would miss messages.
@@ -129,7 +130,7 @@ class ServedConsumer:
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
         self._scheduler = serving.listeners.scheduler
-        self._is_turn_scheduled = False
+        self._is_turn_scheduled = self._lags = False
         self._turn_us = 0  # what is left of its present turn
         self._quota = Reader(self._on_quota_turn, program)
         channel = serving.sequencer.fold.vchannels.get(wish.vcid)
@@ -184,6 +185,7 @@ class ServedConsumer:
         if self._task is not None:
             self._wake.set()
         elif not self._reader.is_at_tail:
+            self._lags |= not self._is_turn_scheduled
             self._continue()
 
     def _on_quota_turn(self) -> None:
@@ -320,6 +322,12 @@ class ServedConsumer:
     def _charge(self, size_bytes: int) -> None:
         self._quota.charge(self._serving.read_rates(self.vcid), size_bytes)
 
+    def _note_read(self, size_bytes: int) -> None:
+        """Count a step after it has left the tail for longer than a turn."""
+        # One with an end bound gets there however much is produced meanwhile.
+        if not self.has_stop:
+            self._scheduler.note_lagging_read(size_bytes)
+
     def _take_turn(self) -> None:
         self._is_turn_scheduled, self._turn_us = False, RUN_US
         self._continue()
@@ -348,6 +356,7 @@ class ServedConsumer:
         if reader.slot is None:
             self._read_log(None)
         elif reader.is_at_tail:
+            self._lags = False
             self.check_stop(self._serving.sequencer.signal)
         else:
             # It has passed many slots, even if it has sent none of them.
@@ -450,6 +459,8 @@ class ServedConsumer:
     def _deliver(self, delivery: Delivery[LogBatch], source: Delivery[LogBatch]) -> None:
         if rates := self._serving.read_rates(self.vcid):
             self._quota.charge(rates, _size_of(delivery))
+        if self._lags:
+            self._note_read(_size_of(delivery))
         self._hold(
             outgoing_of(
                 delivery,
@@ -569,7 +580,7 @@ class ServedConsumer:
 
     def _read_log(self, delivery: Delivery[LogBatch] | None) -> None:
         """Start a task that completes ``delivery`` and then reads the log until it can attach."""
-        self._reader.is_at_tail, self._pending = False, delivery
+        self._reader.is_at_tail, self._pending, self._lags = False, delivery, True
         self._memory.end_pause()
         self._serving.count_reading(1)
         self._task = self._serving.runtime.spawn(
@@ -664,6 +675,7 @@ class ServedConsumer:
             start = self._reader.take(entry)
             self._source, self._charged_bytes = None, entry.size_bytes
             self._charge(self._charged_bytes)
+            self._note_read(entry.size_bytes)
             self._hold(
                 outgoing_of_entry(
                     entry,
