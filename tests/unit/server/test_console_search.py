@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager, nullcontext
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 import woodpecker as wp
 from woodpecker.server.console import search
-from woodpecker.server.console.asked import Reading
+from woodpecker.server.console.asked import Reading, ReadingLog
 from woodpecker.server.console.decoding import Decoding
+from woodpecker.server.console.logs import read_entries
 from woodpecker.server.console.messages import contains
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.client.read.consumer import Consumer
 from woodpecker.streaming.core.access.grants import Rules
 
 PARTITIONS = 12
@@ -90,6 +92,37 @@ async def test_a_full_page_resumes_inside_a_batch(tmp_path):
         pages = await pages_of(read, all_partitions=True, start="earliest", limit=7)
     assert numbers_in(pages) == [*range(120)]
     assert max(len(page.messages) for page in pages) == 7
+
+
+@pytest.mark.parametrize("where", [{"partition": 0}, {"all_partitions": True}])
+async def test_a_page_does_not_read_far_beyond_its_end(tmp_path, monkeypatch, where):
+    counts, on_data = [], Consumer.on_data
+    monkeypatch.setattr(
+        Consumer, "on_data", lambda *a: counts.append(len(a[1].messages)) or on_data(*a)
+    )
+    async with reading(tmp_path) as (channel, read):
+        async with channel.partition(0).producer() as producer:
+            for _ in range(40):
+                await producer.send_many([bytes(10_000)] * 10)
+        page = await read(start="earliest", limit=20, **where)
+        assert (len(page.messages), page.is_end) == (20, False)
+        assert sum(counts) < 120 + 60
+        pages = await pages_of(read, start="earliest", limit=150, payload_bytes=1, **where)
+    assert sum(one.size_bytes == 10_000 for page in pages for one in page.messages) == 400
+
+
+async def test_the_pages_of_a_log_follow_each_other(tmp_path):
+    async with wp.connect(f"file://{tmp_path}") as store:
+        log = await store.create_log("events")
+        async with log.open_writer() as writer:
+            await writer.append_many([b"x"] * 10)
+        backend = SimpleNamespace(store=AsyncMock(return_value=store), reception=Mock())
+        found = []
+        for start in (0, 4, 8, 10, None):
+            page = await read_entries(backend, ReadingLog(name="events", start=start, limit=4))
+            found.append(("".join(str(one.seq) for one in page.entries), page.next, page.is_end))
+    assert found[:2] == [("0123", 4, False), ("4567", 8, False)]
+    assert found[2:] == [("89", 10, True), ("", 10, True), ("6789", 10, True)]
 
 
 async def test_a_search_resumes_after_its_position_was_trimmed(tmp_path):

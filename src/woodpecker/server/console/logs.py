@@ -93,7 +93,9 @@ async def read_entries(backend: Backend, asked: ReadingLog) -> answers.Entries:
         )
     found: list[answers.Entry] = []
     size_bytes = 0
-    async with log.read(max(start, earliest), end=tail) as entries:
+    start = max(start, earliest)
+    # A reader reads ahead towards its end.
+    async with log.read(start, end=min(start + asked.limit, tail)) as entries:
         async for entry in entries:
             found.append(
                 answers.Entry(
@@ -104,7 +106,7 @@ async def read_entries(backend: Backend, asked: ReadingLog) -> answers.Entries:
                 )
             )
             size_bytes += min(len(entry.payload), asked.payload_bytes)
-            if len(found) == asked.limit or size_bytes >= KEPT_BYTES:
+            if size_bytes >= KEPT_BYTES:
                 break
     next_seq = found[-1].seq + 1 if found else tail
     return answers.Entries(entries=found, next=next_seq, is_end=next_seq >= tail)

@@ -32,6 +32,7 @@ FIRST_WINDOW = 1_000  # seqs to look back; a log carries other channels too
 SIFTED_MOST = 20_000  # messages that one page filters where batches are too large to read whole
 TAIL_MOST = 200  # messages in one event of the live tail
 KEPT_BYTES = 16 << 20  # of payloads, for one answer
+PAGE_CREDIT_BYTES = 256 << 10
 
 _LENIENT_JSON = json.JSONDecoder(strict=False)
 
@@ -58,6 +59,11 @@ class Filter:
     def is_empty(self) -> bool:
         """Whether every message passes."""
         return self.where == ANYTHING and not self._text and not self._key
+
+    @property
+    def credit_bytes(self) -> int | None:
+        """How far to read ahead. Only a search is likely to need much more than one page."""
+        return PAGE_CREDIT_BYTES if self.is_empty else None
 
     def is_passed_by_leader(self, message: Message) -> bool:
         """Return whether a message passes ``where``."""
@@ -170,27 +176,26 @@ async def _forward(
     next_place, is_end = asked.start, False
     end = await channel.read_point(stable=True)
     wanted = Filter(asked, backend.decoding.of(asked.name))
-    consumption = channel.consume(start, end=end, where=wanted.where, ticks=True)
+    consumption = channel.consume(
+        start, end=end, where=wanted.where, ticks=True, credit_bytes=wanted.credit_bytes
+    )
     async with consumption as items:
-        while len(found) < asked.limit and size_bytes < KEPT_BYTES:
-            left_ms = until_ms - backend.runtime.monotonic_ms()
-            if left_ms <= 0:
-                break
-            try:
-                async with asyncio.timeout(left_ms / 1000):
-                    item = await anext(items)
-            except StopAsyncIteration:
-                is_end = True
-                break
-            except TimeoutError:
-                break
-            if isinstance(item, TickSignal):
-                next_place = f"tick:{item.tick + 1}"
-            else:
-                if await wanted.select([item]):
-                    found.append(item)
-                    size_bytes += len(item.payload)
-                next_place = position_text(item.position.after())
+        with suppress(TimeoutError):
+            async with asyncio.timeout((until_ms - backend.runtime.monotonic_ms()) / 1000):
+                async for item in items:
+                    if isinstance(item, TickSignal):
+                        next_place = f"tick:{item.tick + 1}"
+                    else:
+                        if await wanted.select([item]):
+                            found.append(item)
+                            size_bytes += len(item.payload)
+                        next_place = position_text(item.position.after())
+                    is_full = len(found) == asked.limit or size_bytes >= KEPT_BYTES
+                    # The timeout cannot interrupt messages that have already arrived.
+                    if is_full or backend.runtime.monotonic_ms() >= until_ms:
+                        break
+                else:
+                    is_end = True
     return answers.Messages(
         messages=await _all_shown(found, backend.decoding.of(asked.name), asked),
         decode_error=wanted.decode_error,

@@ -258,7 +258,9 @@ class _Search:
 
     async def _read_large(self, part: Channel, start: str, point: ReadPoint) -> bool:
         """Return whether the end of the partition was reached."""
-        async with aclosing(_batches(self.runtime, part, start, point)) as batches:
+        async with aclosing(
+            _batches(self.runtime, part, start, point, self.wanted.credit_bytes)
+        ) as batches:
             async for batch in batches:
                 await self.decoding.load(batch)
                 if not self._take(batch):
@@ -301,7 +303,7 @@ async def _look_ahead(
     found: list[list[Message]] = []
     size_bytes = 0
     until_ms = backend.runtime.monotonic_ms() + 1000 * LOOK_AHEAD_S
-    async with aclosing(_batches(backend.runtime, part, start, point)) as batches:
+    async with aclosing(_batches(backend.runtime, part, start, point, SMALL_BYTES)) as batches:
         async for batch in batches:
             # A first batch that is late only shows that the store is slow.
             is_late = bool(found) and backend.runtime.monotonic_ms() > until_ms
@@ -314,7 +316,7 @@ async def _look_ahead(
 
 
 async def _batches(
-    runtime: Runtime, part: Channel, start: str, point: ReadPoint
+    runtime: Runtime, part: Channel, start: str, point: ReadPoint, credit_bytes: int | None
 ) -> AsyncGenerator[list[Message], None]:
     """Yield a partition's batches from ``start`` up to its end or its first open transaction."""
     position = start_of(start, "from")
@@ -326,11 +328,11 @@ async def _batches(
     elif _is_seq(start) and int(start.partition(".")[0]) > end.seq:
         return
     try:
-        async with consume_parts(part, position, end=end) as batches:
+        async with consume_parts(part, position, end=end, credit_bytes=credit_bytes) as batches:
             async for batch in batches:
                 yield batch
     except OutOfRange:
         # Retention has removed the position, so everything that is left is still to be searched.
-        async with consume_parts(part, "earliest", end=end) as batches:
+        async with consume_parts(part, "earliest", end=end, credit_bytes=credit_bytes) as batches:
             async for batch in batches:
                 yield batch

@@ -717,12 +717,17 @@ def replica_of(
 
 
 def consume_parts(
-    channel: Channel, start: StartInput, *, end: StopInput = None, where: Where = ANYTHING
+    channel: Channel,
+    start: StartInput,
+    *,
+    end: StopInput = None,
+    where: Where = ANYTHING,
+    credit_bytes: int | None = None,
 ) -> BatchConsumption:
     """Like ``Channel.consume_batches``, but save memory by yielding a large batch in parts."""
     lanes, layout = channel._lanes, channel._layout  # noqa: SLF001  a class of this module
     asked = channel._asked(start, end, where, ticks=False)  # noqa: SLF001  likewise
-    return BatchConsumption.over(ChannelDeliveries(lanes, layout, asked, None))
+    return BatchConsumption.over(ChannelDeliveries(lanes, layout, asked, credit_bytes))
 
 
 def consume_last(
