@@ -14,6 +14,9 @@ Each client runs one event loop in a background thread, which all its handles sh
 threads may use a client and its handles, but only one thread at a time may iterate over a reader or
 an ordinary subscription.
 
+Iterators fetch all that has arrived at once, up to about 1,000 items or 1 MiB, and never wait for
+more. Positions, ``catch_up`` and acknowledgements count only what you have taken.
+
 A ``KeyboardInterrupt`` cancels the waiting call. An interrupted iterator from ``read`` or
 ``consume`` is closed, so resume with a new one. In all other respects, the effects are those of a
 cancellation in asyncio. A subscription stays usable after a ``KeyboardInterrupt``.
@@ -44,8 +47,9 @@ from woodpecker.app import client
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.base.runtime.senders import closing_after
 from woodpecker.blocking.arrow import ArrowStream
-from woodpecker.blocking.facade import Handle, Shown, Walk, mirror
+from woodpecker.blocking.facade import Handle, Shown, mirror
 from woodpecker.blocking.inbox import Inbox
+from woodpecker.blocking.iterators import Pump, Walk
 from woodpecker.blocking.replica import FunctionsInThread, Replica
 from woodpecker.errors import Closed, WoodpeckerError
 from woodpecker.log import client as client_module
@@ -53,7 +57,7 @@ from woodpecker.log import cursor as cursor_module
 from woodpecker.log import handle as log_module
 from woodpecker.log import objects as objects_module
 from woodpecker.log.entry import Entry, HeaderInput, as_headers
-from woodpecker.log.read.batch import Batch
+from woodpecker.log.read.batch import Batch, stored_bytes
 from woodpecker.log.replicas.replica import Apply, ReplicaOptions
 from woodpecker.log.replicas.replica_base import UseFile
 from woodpecker.log.storage.url import OptionValue
@@ -303,7 +307,9 @@ class Log(Shown):
         """Return an iterator over batches of entries. See ``woodpecker.Log.read_batches``."""
         position = start.position if isinstance(start, Cursor) else start
         inner = self._inner.read_batches(position, end, follow=follow, max_pause_ms=max_pause_ms)
-        return Batches(inner, self._portal)
+        pump = Pump(inner, stored_bytes)
+        inner._poll_only_while(pump.asked)  # noqa: SLF001  not for users
+        return Batches(pump, self._portal)
 
     def replica(
         self,
@@ -404,8 +410,14 @@ class Entries(Handle, Iterator[Entry]):
     def __next__(self) -> Entry:
         for entry in self._entries:
             return entry
-        self._entries = iter(next(self._batches))
-        return next(self._entries)  # a batch is never empty
+        try:
+            self._entries = iter(next(self._batches))
+            return next(self._entries)  # a batch is never empty
+        except (KeyboardInterrupt, SystemExit):
+            # A batch may have been taken and lost, so the reader must not continue after it.
+            self._entries = iter(())
+            self._batches._refuse_more()  # noqa: SLF001  a class of this module
+            raise
 
     def close(self) -> None:
         """Stop reading. A second call has no effect."""

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 from woodpecker.base.runtime.portal import Portal
-from woodpecker.blocking.facade import Facade, Shown, Walk
+from woodpecker.blocking.facade import Facade, Shown
+from woodpecker.blocking.iterators import Pump, Walk
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -36,7 +37,7 @@ class ArrowStream(Shown):
 
     def batches(self, limit: int | None = None) -> Walk[pa.RecordBatch]:
         """Read the range from its start, one partition after the other, up to ``limit`` rows."""
-        return Walk(self._inner.batches(limit), self._portal)
+        return Walk(Pump(self._inner.batches(limit)), self._portal)
 
     def __iter__(self) -> Walk[pa.RecordBatch]:
         return self.batches()

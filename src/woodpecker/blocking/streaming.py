@@ -12,19 +12,15 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import os
-import sys
 import threading
-from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from types import EllipsisType
 from typing import (
-    TYPE_CHECKING,
     Any,
     Concatenate,
     Literal,
-    NoReturn,
     ParamSpec,
     Self,
     TypeVar,
@@ -36,11 +32,16 @@ from woodpecker.app import streaming
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.arrow import mirror_stream
 from woodpecker.blocking.channel_replica import ChannelReplica, log_and_runner
-from woodpecker.blocking.facade import Handle, Over, Shown, Walk, mirror, next_of
+from woodpecker.blocking.consumers import (
+    Consumption,
+    SharedSubscription,
+    Subscription,
+    blocking_subscription,
+)
+from woodpecker.blocking.facade import Handle, Shown, mirror
 from woodpecker.blocking.producer import Producer, Transaction
 from woodpecker.blocking.replica import FunctionsInThread
-from woodpecker.blocking.runner import NEEDS_ASYNCIO, run_in_threads
-from woodpecker.errors import Closed, InvalidRequest
+from woodpecker.errors import Closed
 from woodpecker.log.replicas.replica_base import UseFile, UseFolder
 from woodpecker.streaming import standalone as standalone_module
 from woodpecker.streaming.client import channel as channel_module
@@ -51,15 +52,10 @@ from woodpecker.streaming.client.messages import (
     TickSignal,
 )
 from woodpecker.streaming.client.policy import Compaction
-from woodpecker.streaming.client.queues import shared
-from woodpecker.streaming.client.queues.runner import MAX_RETRY_DELAY_S, RETRY_DELAY_S, Plan
-from woodpecker.streaming.client.queues.worker import SharedMessage
-from woodpecker.streaming.client.read import deliveries
 from woodpecker.streaming.client.read.bounds import StartInput, StartsInput, StopInput
 from woodpecker.streaming.client.replicas.options import ReplicaOptions, Until
 from woodpecker.streaming.client.replicas.replica import ApplyList
-from woodpecker.streaming.client.subscriptions import subscription as subscription_module
-from woodpecker.streaming.core.values import ANYTHING, Position, Where
+from woodpecker.streaming.core.values import ANYTHING, Where
 
 __all__ = [
     "Channel",
@@ -76,187 +72,6 @@ __all__ = [
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-
-class Consumption(Walk[T]):
-    """The blocking form of ``woodpecker.streaming.Consumption`` and ``BatchConsumption``.
-
-    One thread at a time may iterate, and any other may call ``catch_up``.
-    """
-
-    def catch_up(self, point: Position | None = None, *, timeout_s: float | None = None) -> None:
-        """Wait until the loop over this reader has handled every message before a read point."""
-        assert isinstance(self._inner, deliveries.Consumption | deliveries.BatchConsumption)
-        self._portal.call(self._inner.catch_up(point, timeout_s=timeout_s))
-
-    def positions(self) -> list[Position]:
-        """Return a position for each partition, directly after all that the iterator has yielded."""
-        assert isinstance(self._inner, deliveries.Consumption | deliveries.BatchConsumption)
-        return self._portal.call(self._inner.positions())
-
-
-class Subscription(Shown, Handle, Iterator[Message]):
-    """The blocking form of ``woodpecker.streaming.Subscription``.
-
-    Only one thread may iterate, but any number may acknowledge. It stays usable after a
-    ``KeyboardInterrupt``.
-    """
-
-    def __init__(self, inner: subscription_module.Subscription, portal: Portal) -> None:
-        self._inner = inner
-        self._portal = portal
-
-    # Type checkers would accept every misspelt attribute if they saw this method.
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> NoReturn:
-            # A copy that is being made has no attributes yet.
-            raise subscription_module.missing_attribute(vars(self).get("_inner"), name)
-
-    def open(self) -> Self:
-        """Create the subscription if it is new, and take it over. ``with`` calls this method."""
-        self._portal.call(self._inner.open())
-        return self
-
-    def __enter__(self) -> Self:
-        return self.open()
-
-    def __next__(self) -> Message:
-        try:
-            return self._portal.call(next_of(self._inner))
-        except Over:
-            raise StopIteration from None
-
-    @property
-    def name(self) -> str:
-        """The name of the subscription."""
-        return self._inner.name
-
-    @property
-    def position(self) -> Position:
-        """The position below which everything is acknowledged. The next consumer starts there."""
-
-        async def look() -> Position:
-            return self._inner.position
-
-        return self._portal.call(look())
-
-    @property
-    def lag(self) -> int:
-        """The number of log entries between ``position`` and the latest known end of the log."""
-
-        async def look() -> int:
-            return self._inner.lag
-
-        return self._portal.call(look())
-
-    ack = mirror(subscription_module.Subscription.ack)
-    ack_through = mirror(subscription_module.Subscription.ack_through)
-    wait_until = mirror(subscription_module.Subscription.wait_until)
-    catch_up = mirror(subscription_module.Subscription.catch_up)
-
-    def close(self) -> None:
-        """Store the acknowledgements and close the subscription. A second call has no effect."""
-        self._portal.close_handle(self._inner.close)
-
-
-class SharedSubscription(Shown, Handle, Iterator[SharedMessage]):
-    """One worker of a shared subscription, see ``woodpecker.streaming.SharedSubscription``.
-
-    Any number of threads may iterate and acknowledge. The client's own thread keeps the connection
-    alive and sends acknowledgements, however long a job takes.
-    """
-
-    def __init__(self, inner: shared.SharedSubscription, portal: Portal) -> None:
-        self._inner = inner
-        self._portal = portal
-
-    @property
-    def name(self) -> str:
-        """The name of the subscription."""
-        return self._inner.name
-
-    def open(self) -> Self:
-        """Create the subscription if it is new, and join it. ``with`` calls this method."""
-        self._portal.call(self._inner.open())
-        return self
-
-    def __enter__(self) -> Self:
-        return self.open()
-
-    def __next__(self) -> SharedMessage:
-        try:
-            return self._portal.call(next_of(self._inner))
-        except Over:
-            raise StopIteration from None
-
-    def run(
-        self,
-        function: Callable[[SharedMessage], object],
-        *,
-        concurrency: int = 1,
-        processes: int | None = None,
-        timeout_s: float | None = None,
-        retry_delay_s: float = RETRY_DELAY_S,
-        max_retry_delay_s: float = MAX_RETRY_DELAY_S,
-    ) -> None:
-        """Call ``function`` with each message. See ``woodpecker.streaming.SharedSubscription.run``.
-
-        With ``concurrency=1``, jobs run in the calling thread. Otherwise they run in a pool of
-        threads, and a ``KeyboardInterrupt`` stops the subscription and waits for them. With
-        ``processes``, it kills them. ``timeout_s`` always needs ``processes``.
-        """
-        inner, portal = self._inner, self._portal
-        if processes is not None:
-            work = inner.run(
-                function,
-                concurrency=concurrency,
-                processes=processes,
-                timeout_s=timeout_s,
-                retry_delay_s=retry_delay_s,
-                max_retry_delay_s=max_retry_delay_s,
-            )
-            portal.call(work)
-            return
-        plan = Plan(function, concurrency, timeout_s=timeout_s)
-        if inspect.iscoroutinefunction(function):
-            raise InvalidRequest(NEEDS_ASYNCIO)
-        runner = portal.call(inner._start_runner(retry_delay_s, max_retry_delay_s))  # noqa: SLF001  not for users
-        try:
-            run_in_threads(portal, runner, plan.function, plan.concurrency, self.stop)
-        finally:
-            portal.call(inner._end_runner(runner))  # noqa: SLF001  likewise
-        self.flush()
-
-    def stop(self) -> None:
-        """Take no more messages, and let the running jobs finish. It is safe in a signal handler."""
-        self._inner.stop()
-
-    @property
-    def is_stopped(self) -> bool:
-        """Whether ``stop`` has been called."""
-        return self._inner.is_stopped
-
-    take = mirror(shared.SharedSubscription.take)
-    ack = mirror(shared.SharedSubscription.ack)
-    nack = mirror(shared.SharedSubscription.nack)
-    extend = mirror(shared.SharedSubscription.extend)
-    reject = mirror(shared.SharedSubscription.reject)
-    flush = mirror(shared.SharedSubscription.flush)
-
-    def close(self) -> None:
-        """Wait until the acknowledgements are durable, and hand back all unfinished messages."""
-        error = sys.exception()
-        self._portal.close_handle(lambda: self._inner._close_after(error))  # noqa: SLF001  not for users
-
-
-def blocking_subscription(
-    inner: subscription_module.Subscription | shared.SharedSubscription, portal: Portal
-) -> Subscription | SharedSubscription:
-    """Wrap a subscription of either kind."""
-    if isinstance(inner, shared.SharedSubscription):
-        return SharedSubscription(inner, portal)
-    return Subscription(inner, portal)
 
 
 def connect(

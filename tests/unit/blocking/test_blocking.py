@@ -16,6 +16,7 @@ import pytest
 
 import woodpecker as wp
 from woodpecker import blocking
+from woodpecker.blocking.iterators import Pump
 from woodpecker.log.client import Client
 from woodpecker.log.cursor import Cursor
 from woodpecker.log.handle import Log
@@ -176,11 +177,11 @@ def test_a_dropped_or_closed_iterator_releases_its_reader(client: blocking.Clien
         async def aclose(self) -> None:
             closed.append(self.name)
 
-    dropped = blocking.Batches(Spy("dropped"), client._portal)
+    dropped = blocking.Batches(Pump(Spy("dropped")), client._portal)
     assert list(dropped) == []
     del dropped
     gc.collect()
-    with blocking.Batches(Spy("left"), client._portal) as left:
+    with blocking.Batches(Pump(Spy("left")), client._portal) as left:
         pass
     left.close()
     client.list_logs()  # the loop has gone round since

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import weakref
+from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError
 from contextlib import suppress
@@ -17,12 +18,51 @@ from woodpecker.base.runtime.thread_starts import PatientExecutor, no_thread, tr
 from woodpecker.errors import Closed, InvalidRequest, WoodpeckerError
 
 LEAVE_S = 30.0  # an overall limit; each client also limits the time that it takes to close
+DEFER_S = 0.002  # how long deferred work waits for more, so that one wake-up serves all of it
+DEFERRED_MAX = 10_000  # beyond this, the caller waits for the loop
 
 T = TypeVar("T")
 
 
+class _Deferred:
+    """The calls that wait for the loop. It does not refer to the portal, which may be dropped."""
+
+    def __init__(self) -> None:
+        self.calls: deque[tuple[Callable[[Any], object], object]] = deque()
+        self.is_due = False
+
+    def run_later(self) -> None:
+        asyncio.get_running_loop().call_later(DEFER_S, self._run_due)
+
+    def hurry(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Have them run before whatever this thread gives to the loop next."""
+        if self.calls:
+            # If the loop has just ended, the caller's next step reports that.
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(self._run)
+
+    def _run_due(self) -> None:
+        # Clear the flag first, so that a call that arrives now wakes the loop again.
+        self.is_due = False
+        self._run()
+
+    def _run(self) -> None:
+        take = self.calls.popleft
+        for _ in range(len(self.calls)):
+            work, argument = take()
+            work(argument)
+
+
+async def _nothing() -> None:
+    pass
+
+
 class Portal:
-    """Lets other threads run work on an event loop that has its own thread."""
+    """Lets other threads run work on an event loop that has its own thread.
+
+    Attributes:
+        is_open: false after ``close`` and in a forked child.
+    """
 
     def __init__(self) -> None:
         check_loop_can_start()
@@ -37,8 +77,12 @@ class Portal:
             self._loop.close()
             raise no_thread("a blocking client")
         self._leaving: list[Callable[[], Coroutine[Any, Any, object]]] = []
-        self._close = weakref.finalize(self, _stop_loop, self._loop, self._thread, self._leaving)
+        self._deferred = _Deferred()
+        self._close = weakref.finalize(
+            self, _stop_loop, self._loop, self._thread, self._leaving, self._deferred
+        )
         self._is_inherited = False
+        self.is_open = True
         refuse_after_fork(self)
 
     @property
@@ -51,6 +95,7 @@ class Portal:
         if not self._close.alive or threading.get_ident() == self._thread.ident:
             work.close()
             raise self._refusal()
+        self._deferred.hurry(self._loop)
         future = asyncio.run_coroutine_threadsafe(work, self._loop)
         try:
             return future.result()
@@ -65,6 +110,7 @@ class Portal:
         if not self._close.alive:
             work.close()
             raise self._refusal()
+        self._deferred.hurry(self._loop)
         try:
             return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
         except asyncio.CancelledError:
@@ -86,21 +132,42 @@ class Portal:
         except RuntimeError:
             raise self._refusal() from None
 
+    def defer(self, work: Callable[[T], object], argument: T) -> None:
+        """Have the loop call ``work``, which must not raise, within moments and before any later ``call``.
+
+        Unlike ``post``, it does not wake the loop each time. Raises: Closed.
+        """
+        if not self.is_open:
+            raise self._refusal()
+        deferred = self._deferred
+        deferred.calls.append((work, argument))
+        if not deferred.is_due:
+            try:
+                # Set the flag before posting, because the loop may clear it at once.
+                deferred.is_due = True
+                self.post(deferred.run_later)
+            except BaseException:
+                deferred.is_due = False
+                raise
+        elif len(deferred.calls) > DEFERRED_MAX and not self.is_inside:
+            self.call(_nothing())
+
     def close_on_exit(self, close: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Have ``close`` run in the loop before it ends, also at the end of the program. Last in, first out."""
         self._leaving.append(close)
 
     def close(self) -> None:
         """Cancel what still runs, end the loop and join its thread. Idempotent."""
+        self.is_open = False
         self._close()
 
     def on_fork(self) -> None:
         """Disable the portal in a forked child, because its thread exists only in the parent."""
-        self._is_inherited = True
+        self._is_inherited, self.is_open = True, False
         self._close.detach()
 
     def _refusal(self) -> WoodpeckerError:
-        if self._close.alive:
+        if self.is_open and self._close.alive:
             return InvalidRequest(
                 "a blocking call inside the client's own thread would deadlock: make the call from another thread, "
                 "outside the callback"
@@ -155,7 +222,10 @@ def _stop_loop(
     loop: asyncio.AbstractEventLoop,
     thread: threading.Thread,
     leaving: list[Callable[[], Coroutine[Any, Any, object]]],
+    deferred: _Deferred,
 ) -> None:
+    deferred.hurry(loop)
+    deferred.is_due = False  # a later call then tries to wake the loop, and is refused
     if leaving and threading.get_ident() != thread.ident:
         with suppress(RuntimeError, TimeoutError, CancelledError):
             asyncio.run_coroutine_threadsafe(_leave(leaving), loop).result(LEAVE_S)

@@ -164,3 +164,8 @@ def block_of(batch: Batch) -> Block:
 
 def _unpickle(stored: bytes, where: str, begin: int, end: int) -> Batch:
     return Batch(Block.parse(stored, where=where), begin, end)
+
+
+def stored_bytes(batch: Batch) -> int:
+    """Return the size of the block that a batch keeps in memory."""
+    return len(batch._block.buffer)  # noqa: SLF001  a class of this module

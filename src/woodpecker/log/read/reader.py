@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import Protocol, Self
@@ -99,7 +100,7 @@ class BatchReader(Closing):
         check_pause(max_pause_ms)
         now_us = env.runtime.now_us()
         start, end = absolute(start, now_us), absolute(end, now_us)
-        walk = Walk(
+        self._walk = Walk(
             env,
             name,
             log_id,
@@ -109,9 +110,13 @@ class BatchReader(Closing):
             max_pause_ms=max_pause_ms,
         )
         # The generator has no reference to this object, so dropping the reader ends it at once.
-        self._batches = walk.batches()
+        self._batches = self._walk.batches()
         self._is_busy = False
         self._is_closed = False
+
+    def _poll_only_while(self, asked: asyncio.Event) -> None:
+        """Keep a task that reads ahead of the program from polling the store at the tail."""
+        self._walk.asked = asked
 
     def __aiter__(self) -> Self:
         return self

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 
 from woodpecker.base.runtime.prefetch import closing
@@ -47,6 +48,9 @@ class Walk:
     It holds a position in the chain and a copy of the manifest. It reads the segments in that copy
     until a source is exhausted or has lost its blocks. It then reloads the manifest and continues
     from its position.
+
+    Attributes:
+        asked: unless it is None, the tail is polled only while this event is set.
     """
 
     def __init__(
@@ -61,6 +65,7 @@ class Walk:
         max_pause_ms: int,
         patience: Patience | None = None,
     ) -> None:
+        self.asked: asyncio.Event | None = None
         self._env = env
         self._name = name
         self._log_id = log_id
@@ -252,6 +257,8 @@ class Walk:
         self._waiting.check(self._position.seq)
         self._stall.failed(self._position.seq, UNSEEN, is_outage=False)
         self._retries.success()
+        if self.asked is not None and self._follow:
+            await self.asked.wait()
         return await self._wait.wait(source, self._position.seq)
 
     async def _handle_missing_blocks(self, manifest: Manifest, error: NotFound) -> None:

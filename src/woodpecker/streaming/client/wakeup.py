@@ -7,6 +7,8 @@ from collections import OrderedDict
 
 from woodpecker.errors import InvalidRequest
 
+OTHER_TASK = "another task is waiting in this consumer: give each its own"
+
 
 class Wakeup:
     """A call that comes before the wait ends it at once. For one task."""
@@ -57,7 +59,7 @@ class Turns:
     async def wait(self) -> None:
         """Wait until a source is ready. Raises: InvalidRequest: another task waits already."""
         if self.is_waiting:
-            raise InvalidRequest("another task is waiting in this consumer: give each its own")
+            raise InvalidRequest(OTHER_TASK)
         self.is_waiting = True
         try:
             await self.wakeup.wait()

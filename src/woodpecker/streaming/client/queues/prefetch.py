@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 
+from woodpecker.base.runtime.handout import GATHER_ITEMS, Handout
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.client.queues.suspects import Suspects
@@ -38,14 +39,14 @@ class Prefetcher:
     """Buffers the messages of one subscription's workers, of which there is one per partition.
 
     Attributes:
-        ready: the waiting messages, oldest first. The subscription may take one without calling
-            ``take`` while there are more than ``low_water`` and the time is before ``yield_at_ms``.
+        lent: the first waiting messages, for other threads to take before ``yield_at_ms``.
         is_stopped: whether the program wants no more messages. Any thread may set it, and must
             then have the event loop call ``withdraw``.
     """
 
     def __init__(self, runtime: Runtime, prefetch: int | None) -> None:
-        self.ready: deque[SharedMessage] = deque()
+        self._ready: deque[SharedMessage] = deque()
+        self.lent: Handout[SharedMessage] | None = None
         self.low_water = 0
         self.yield_at_ms = 0.0
         self.ack_wait_ms = 0
@@ -63,11 +64,29 @@ class Prefetcher:
         self._gather_until_ms = 0.0  # until then, a slow program waits for a whole batch
         self._turn = 0  # the partition that a slow program asks next
         self._asks_all = False
-        self._suspects = Suspects(self.workers, self.ready)
+        self._suspects = Suspects(self.workers, lambda: self.ready)
         self._is_starting_suspect = False
         self._first_in_line = asyncio.Lock()
         self._filled = Wakeup()
         self._to_review = Wakeup()
+
+    @property
+    def ready(self) -> deque[SharedMessage]:
+        """The waiting messages, oldest first. Looking at them takes back those that were lent.
+
+        The subscription may take one without calling ``take`` while there are more than
+        ``low_water`` and the time is before ``yield_at_ms``.
+        """
+        if self.lent is not None:
+            lent, self.lent = self.lent, None
+            self._ready.extendleft(reversed(lent.recall()))
+        return self._ready
+
+    def lend(self) -> None:
+        """Let other threads take the messages that need no call of ``take``."""
+        ready = self.ready
+        if (count := min(len(ready) - self.low_water, GATHER_ITEMS)) > 0:
+            self.lent = Handout([ready.popleft() for _ in range(count)])
 
     # --- for workers ---
 

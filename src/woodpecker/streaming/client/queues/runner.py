@@ -64,6 +64,8 @@ class Jobs(Protocol):
     async def ack(self, messages: Taken) -> None:
         """Finish messages."""
 
+    def _record_ack(self, message: SharedMessage) -> None: ...
+
     async def nack(self, messages: Taken, *, delay_s: float, reason: str) -> None:
         """Hand messages back."""
 
@@ -114,8 +116,17 @@ class Runner:
         """Wait for a message to work on, or return None once the subscription is stopped."""
         message = await anext(self.jobs, None)
         if message is not None:
-            self._running[_delivery_of(message)] = message
+            self.begin(message)
         return message
+
+    def begin(self, message: SharedMessage) -> None:
+        """Keep a message locked while its job runs."""
+        self._running[_delivery_of(message)] = message
+
+    def succeed(self, message: SharedMessage) -> None:
+        """Do the same as ``finish`` without an error, but leave it to ``next`` to raise."""
+        if self.forget(message):
+            self.jobs._record_ack(message)  # noqa: SLF001  not for users
 
     def forget(self, message: SharedMessage) -> bool:
         """Neither extend nor settle a message from now on. Return whether it was running."""

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Self
+from typing import Self, TypeGuard
 
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.base.runtime.threads import post
@@ -102,7 +102,6 @@ class SharedSubscription:
         self._request = request
         self._admin_of = admin_of
         self._buffer = Prefetcher(env.runtime, prefetch)
-        self._ready = self._buffer.ready
         self._clock_ms = env.runtime.monotonic_ms
         self._lanes: list[WorkLane] = []  # of each worker
         self._tasks = TaskSet(env.runtime)
@@ -320,7 +319,8 @@ class SharedSubscription:
         return self
 
     async def __anext__(self) -> SharedMessage:
-        buffer, ready = self._buffer, self._ready
+        buffer = self._buffer
+        ready = buffer.ready
         if (
             len(ready) > buffer.low_water
             and self._clock_ms() < buffer.yield_at_ms
@@ -331,6 +331,26 @@ class SharedSubscription:
         if taken := await buffer.take(1):
             return taken[0]
         raise StopAsyncIteration
+
+    def _take(self) -> SharedMessage | None:
+        """Return a lent message, under the conditions of ``__anext__``. Any thread may call it."""
+        buffer = self._buffer
+        lent = buffer.lent
+        if lent is not None and self._clock_ms() < buffer.yield_at_ms and not buffer.is_stopped:
+            for message in lent.items:
+                return message
+        return None
+
+    async def _take_and_lend(self) -> list[SharedMessage]:
+        """Return the next message, or none after a stop, and lend those that follow it."""
+        message = await anext(self, None)
+        self._buffer.lend()
+        return [] if message is None else [message]
+
+    def _release(self, messages: list[SharedMessage]) -> None:
+        """Hand back messages that never reached the program, without using up a delivery."""
+        for worker, offsets in by_worker(messages).items():
+            worker.settle(Disposition.RELEASE, offsets)
 
     async def take(
         self, max_messages: int = 100, *, timeout_s: float | None = None
@@ -362,22 +382,30 @@ class SharedSubscription:
         Raises:
             InvalidRequest: This worker did not receive one of the messages.
         """
-        if type(messages) is SharedMessage:
-            try:
-                arrival, buffer = messages._arrival, self._buffer
-            except AttributeError:
-                raise self._not_delivered() from None
-            worker = arrival.worker
-            if (
-                worker.acks is not None
-                and worker.receiver is buffer
-                and arrival.generation == worker.generation
-                and buffer.error is None
-            ):
-                worker.acks.append(messages._offset)
-                return
+        if self._is_plain(messages):
+            self._record_ack(messages)
+            return
         for worker, offsets in self._offsets_of(messages).items():
             worker.settle(Disposition.ACK, offsets)
+
+    def _is_plain(self, messages: Taken) -> TypeGuard[SharedMessage]:
+        """Whether it is one message that can certainly be acknowledged. Any thread may call it."""
+        if type(messages) is not SharedMessage:
+            return False
+        try:
+            return messages._arrival.worker.receiver is self._buffer and self._buffer.error is None
+        except AttributeError:
+            return False
+
+    def _record_ack(self, message: SharedMessage) -> None:
+        arrival = message._arrival
+        worker = arrival.worker
+        if arrival.generation != worker.generation:
+            return
+        if worker.acks is not None:
+            worker.acks.append(message._offset)
+        else:
+            worker.settle(Disposition.ACK, (message._offset,))
 
     async def nack(self, messages: Taken, *, delay_s: float = 0, reason: str = "") -> None:
         """Hand messages back, to be delivered to any worker after ``delay_s``.

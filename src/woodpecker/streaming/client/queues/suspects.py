@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from woodpecker.streaming.client.queues.worker import SharedMessage, Worker
@@ -27,13 +28,14 @@ class Suspects:
     """Decides when the program of one subscription gets its suspects.
 
     Args:
-        workers, ready: the subscription's workers and its ordinary prefetched messages.
+        workers: the subscription's workers.
+        ready: returns its ordinary prefetched messages.
 
     Attributes:
         waiting: the suspects that the program has not taken, oldest first.
     """
 
-    def __init__(self, workers: list[Worker], ready: deque[SharedMessage]) -> None:
+    def __init__(self, workers: list[Worker], ready: Callable[[], Iterable[SharedMessage]]) -> None:
         self.waiting: deque[SharedMessage] = deque()
         self.ack_wait_ms = 0
         self._workers = workers
@@ -110,7 +112,7 @@ class Suspects:
 
     def _running(self, now_ms: float) -> dict[_Job, float]:
         """Return the jobs that the program has taken and still holds, and when they were locked."""
-        untaken = {_job_of(message) for message in (*self._ready, *self.waiting)}
+        untaken = {_job_of(message) for message in (*self._ready(), *self.waiting)}
         return {
             (worker, offset): locked_ms
             for worker in self._workers

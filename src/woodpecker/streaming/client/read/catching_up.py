@@ -72,6 +72,11 @@ class Reached:
         self._error: WoodpeckerError | None = None
         self._changed = asyncio.Event()
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a task is waiting."""
+        return self._waiting > 0
+
     def reach(self, partition: int, position: Position) -> bool:
         """Note that all below ``position`` is finished. Return whether a task may wait for more."""
         before, self._reached[partition] = self._reached.get(partition), position

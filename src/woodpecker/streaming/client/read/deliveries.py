@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Iterator, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
-from copy import copy
 from dataclasses import replace
 from functools import partial
-from typing import Generic, Self, TypeVar, cast
+from typing import Any, Generic, Self, TypeVar
 
 from woodpecker.base.runtime.closing import Closing
+from woodpecker.base.runtime.handout import Handout
 from woodpecker.base.runtime.threads import post
 from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -21,9 +22,10 @@ from woodpecker.streaming.client.read.bounds import position_of, start_at, stop_
 from woodpecker.streaming.client.read.catching_up import Reached, catch_up, may_be_cut_off
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
+from woodpecker.streaming.client.read.gathering import Gathering, Numbered
 from woodpecker.streaming.client.read.growth_gate import GrowthGate
 from woodpecker.streaming.client.read.joins import Joins
-from woodpecker.streaming.client.wakeup import Turns
+from woodpecker.streaming.client.wakeup import OTHER_TASK, Turns
 from woodpecker.streaming.core.values import (
     ANYTHING,
     NO_STOP,
@@ -36,10 +38,13 @@ from woodpecker.streaming.core.values import (
 )
 
 Item = TypeVar("Item", bound=Message | TickSignal)
+T = TypeVar("T")
+ItemsOf = Callable[[Delivery], Sequence[T]]  # what an iterator yields for a delivery
 
 EARLIEST = Start(form=StartForm.EARLIEST)
 # Larger deliveries are freed when the program drops them, instead of at their partition's next turn.
 KEPT_BYTES = 64 << 10
+LOOK_S = 0.005  # how often ``catch_up`` looks how far another thread has come in a handout
 
 
 class Deliveries:
@@ -73,6 +78,13 @@ class Deliveries:
         while (delivery := self.poll()) is None and not self.consumer.is_exhausted:
             await self.consumer.wakeup.wait()
         return delivery
+
+    async def hand_out(self, items_of: ItemsOf[T], *, gathers: bool) -> Handout[T] | None:
+        """Return the items of the next delivery that has any, or None at the end."""
+        while (delivery := await self.next()) is not None:
+            if items := items_of(delivery):
+                return Handout(items)
+        return None
 
     def poll(self) -> Delivery | None:
         """Like ``next``, but also return None if nothing has arrived.
@@ -179,45 +191,99 @@ class ChannelDeliveries:
         self._gate = GrowthGate(self._turns, follows=self._follows and layout.is_whole)
         self._reached = Reached()
         self._given: tuple[int, Position] | None = None  # the last delivery's partition and end
+        self._handout = Handout[Any]()
+        # For each of its deliveries that the program has not begun: first item, partition and end.
+        self._unbegun: deque[tuple[int, int, Position]] = deque()
+        self._gathering = Gathering()
+        self._look: asyncio.TimerHandle | None = None
         self._has_grown = self._is_closed = False
         lanes.check()
         self._check_asked()
 
-    async def next(self) -> Delivery | None:
-        """See ``Deliveries``. Raises InvalidRequest if another task is waiting here."""
-        # A program that asks for more has finished with what it was given [C260].
+    async def hand_out(self, items_of: ItemsOf[T], *, gathers: bool) -> Handout[T] | None:
+        """Return the items of the next delivery, or None at the end. All before them are done with.
+
+        Args:
+            gathers: also hand out further deliveries that have arrived. Each of them counts as
+                given only once the program has taken its first item.
+        Raises: as ``Deliveries.poll``; InvalidRequest: another task is waiting here.
+        Cancellation: nothing is lost; call again.
+        """
+        items: list[T] = []
+        while not items:
+            # A program that asks for more has finished with what it was given [C260].
+            while self._unbegun and not self._is_closed:
+                self._begin_delivery()
+            self._finish_delivery()
+            if (first := await self._next()) is None:
+                return None
+            found = self._gathering.after(first, self._poll) if gathers else [first]
+            for number, delivery in found:
+                self._unbegun.append((len(items), number, delivery.position))
+                items += items_of(delivery)
+        self._handout = handout = Handout(items)
+        self._follow_program()
+        return handout
+
+    async def _next(self) -> Numbered | None:
+        if not self._parts and not self._is_closed:
+            await self._start()
+        while not self._is_closed:
+            try:
+                self._gathering.check()
+                found = self._poll()
+            except WoodpeckerError as error:
+                self._reached.end(error)
+                raise
+            if found is not None or not self._unfinished:
+                return found
+            await self._turns.wait()
+        raise Closed("this consumer is closed: open a new one")
+
+    def _poll(self) -> Numbered | None:
+        if self._has_grown:
+            self._read_added()
+        ready = self._turns.ready
+        while ready and self._unfinished:
+            number = next(iter(ready))
+            part = self._parts[number]
+            if (delivery := self._gate.poll(number, part)) is not None:
+                ready.move_to_end(number)
+                tell_partition(delivery.messages, number, self._layout.first_number)
+                return number, delivery
+            ready.pop(number, None)
+            if part.consumer.is_exhausted and not self._gate.holds(number):
+                self._unfinished.discard(number)
+        return None
+
+    def _begin_delivery(self) -> None:
+        self._finish_delivery()
+        _, number, position = self._unbegun.popleft()
+        self._given = number, position
+        self._positions[number] = position
+
+    def _finish_delivery(self) -> None:
         if self._given is not None:
             (number, position), self._given = self._given, None
             if self._reached.reach(number, position):
                 self._ask_progress(number)
-        if not self._parts and not self._is_closed:
-            await self._start()
-        ready = self._turns.ready
-        while not self._is_closed:
-            if self._has_grown:
-                self._read_added()
-            if not self._unfinished:
-                return None
-            if not ready:
-                await self._turns.wait()
-                continue
-            number = next(iter(ready))
-            part = self._parts[number]
-            try:
-                delivery = self._gate.poll(number, part)
-            except WoodpeckerError as error:
-                self._reached.end(error)
-                raise
-            if delivery is not None:
-                self._given = number, delivery.position
-                self._positions[number] = delivery.position
-                ready.move_to_end(number)
-                tell_partition(delivery.messages, number, self._layout.first_number)
-                return delivery
-            ready.pop(number, None)
-            if part.consumer.is_exhausted and not self._gate.holds(number):
-                self._unfinished.discard(number)
-        raise Closed("this consumer is closed: open a new one")
+
+    def _note_taken(self) -> int:
+        """Count the deliveries that the program has begun as given. Return how much it has taken."""
+        taken = self._handout.taken
+        while self._unbegun and self._unbegun[0][0] < taken:
+            self._begin_delivery()
+        return taken
+
+    def _follow_program(self) -> None:
+        """Keep a ``catch_up`` informed, since the program goes from one delivery to the next unseen."""
+        if self._look is not None:
+            self._look.cancel()
+            self._look = None
+        if self._reached.is_awaited and not self._is_closed:
+            self._note_taken()
+            if len(self._unbegun) + (self._given is not None) > 1:
+                self._look = asyncio.get_running_loop().call_later(LOOK_S, self._follow_program)
 
     async def catch_up(self, point: Position | None, timeout_s: float | None) -> None:
         """See ``Consumption.catch_up``. Any task may call it."""
@@ -232,6 +298,9 @@ class ChannelDeliveries:
                 known = self._parts[number].consumer.origin if number < len(self._parts) else None
                 lane = self._lanes.consume(info.pchannel, has_end=True)
                 await check_origin(lane, known or origin_of(info), info.name, point)
+        self._note_taken()
+        if self._unbegun:
+            asyncio.get_running_loop().call_soon(self._follow_program)
         await self._reached.wait(points, self._ask_progress)
         for number, point in points.items():
             if may_be_cut_off(position := self._reached.position(number), point):
@@ -240,12 +309,13 @@ class ChannelDeliveries:
                 await _probe(lane, info.vcid, info.name, start_at(position), stop_at(Position(0)))
 
     async def positions(self) -> list[Position]:
-        """Return where to resume in each partition, after the deliveries that ``next`` has returned.
+        """Return where to resume in each partition, after the items that the program has taken.
 
         It suspends only while the start of a partition is unknown. Any task may call it.
         """
         if not self._parts and not self._is_closed:
             await self._start()
+        self._note_taken()
         try:
             async with asyncio.timeout(self._layout.timeout_s):
                 while not self._is_closed and (unknown := self._without_position()):
@@ -257,6 +327,7 @@ class ChannelDeliveries:
                 f"no leader has said within {self._layout.timeout_s:g} s where the reader of "
                 f"channel {self._layout.first.name!r} starts: try again"
             ) from None
+        taken = self._note_taken()
         found = [
             position
             for position in map(self._position_of, range(len(self._parts)))
@@ -264,6 +335,10 @@ class ChannelDeliveries:
         ]
         if not found or len(found) < len(self._parts):
             raise Closed("this consumer was closed before it had started: open a new one")
+        is_inside_delivery = not self._unbegun or taken < self._unbegun[0][0]
+        rest = self._handout.first_untaken
+        if is_inside_delivery and isinstance(rest, Message) and not rest.is_ephemeral:
+            found[rest.partition] = rest.position
         return found
 
     def _without_position(self) -> Consumer | None:
@@ -341,7 +416,62 @@ class ChannelDeliveries:
         self._layout.check_positions(self._asked.start, self._asked.stop)
 
 
-class Consumption(Closing, Generic[Item]):
+class _Reader(Closing, Generic[T]):
+    """What the iterators over messages and over lists share. The blocking API takes from it too."""
+
+    _is_filling = False
+
+    def __init__(self, lane: ConsumeLane, asked: Asked, credit_bytes: int | None) -> None:
+        self._deliveries: Deliveries | ChannelDeliveries = Deliveries(lane, asked, credit_bytes)
+        self._handout = Handout[T]()
+
+    @classmethod
+    def over(cls, deliveries: ChannelDeliveries) -> Self:
+        """Internal: return an iterator over all partitions of a handle."""
+        made = cls.__new__(cls)
+        made._deliveries, made._handout = deliveries, Handout()  # noqa: SLF001  its own instance
+        return made
+
+    @staticmethod
+    def _items_of(delivery: Delivery) -> Sequence[Any]:
+        raise NotImplementedError
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        while True:
+            for item in self._handout.items:
+                return item
+            if not await self._fill(gathers=False):
+                raise StopAsyncIteration
+
+    def _take(self) -> T | None:
+        for item in self._handout.items:
+            return item
+        return None
+
+    async def _fill(self, *, gathers: bool = True) -> bool:
+        if self._handout.left:
+            return True
+        if self._is_filling:
+            # The waiting task would replace this one's handout, and count all of it as taken.
+            raise InvalidRequest(OTHER_TASK)
+        self._is_filling = True
+        try:
+            found = await self._deliveries.hand_out(self._items_of, gathers=gathers)
+        finally:
+            self._is_filling = False
+        if found is not None:
+            self._handout = found
+        return found is not None
+
+    def _close(self) -> None:
+        self._handout.recall()
+        self._deliveries.close()
+
+
+class Consumption(_Reader[Item]):
     """An async iterator over the messages of a channel, as returned by ``Channel.consume``.
 
     It waits without a time limit, both for messages and for the channel to have a leader. Only one
@@ -359,36 +489,9 @@ class Consumption(Closing, Generic[Item]):
         Corrupt: Stored data is damaged.
     """
 
-    _left_at: Message | None = None  # the first message that was dropped by closing
-
-    def __init__(self, lane: ConsumeLane, asked: Asked, credit_bytes: int | None) -> None:
-        self._deliveries: Deliveries | ChannelDeliveries = Deliveries(lane, asked, credit_bytes)
-        self._messages: Iterator[Message] = iter(())
-
-    @classmethod
-    def over(cls, deliveries: ChannelDeliveries) -> Self:
-        """Internal: return an iterator over all partitions of a handle."""
-        made = cls.__new__(cls)
-        made._deliveries, made._messages = deliveries, iter(())  # noqa: SLF001  its own instance
-        return made
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> Item:
-        return cast("Item", await self._next())
-
-    async def _next(self) -> Message | TickSignal:
-        message = next(self._messages, None)
-        while message is None:
-            delivery = await self._deliveries.next()
-            if delivery is None:
-                raise StopAsyncIteration
-            if delivery.signal is not None:
-                return delivery.signal
-            self._messages = iter(delivery.messages)
-            message = next(self._messages, None)
-        return message
+    @staticmethod
+    def _items_of(delivery: Delivery) -> Sequence[Any]:
+        return delivery.messages if delivery.signal is None else (delivery.signal,)
 
     async def catch_up(
         self, point: Position | None = None, *, timeout_s: float | None = None
@@ -422,46 +525,23 @@ class Consumption(Closing, Generic[Item]):
             Closed: The reader was closed before it had started. If it could not start, the call
                 raises that error.
         """
-        found, rest = await self._deliveries.positions(), self._next_of_batch()
-        if rest is not None and not rest.is_ephemeral:
-            found[rest.partition] = rest.position
-        return found
-
-    def _next_of_batch(self) -> Message | None:
-        return next(copy(self._messages), self._left_at)
+        return await self._deliveries.positions()
 
     async def aclose(self) -> None:
         """Stop consuming and release the iterator's resources. A second call has no effect."""
-        self._messages, self._left_at = iter(()), self._next_of_batch()
-        self._deliveries.close()
+        self._close()
 
 
-class BatchConsumption(Closing):
+class BatchConsumption(_Reader[list[Message]]):
     """An async iterator over lists of messages, as returned by ``Channel.consume_batches``.
 
     A list is never empty. In all other respects this behaves like ``Consumption``.
     """
 
-    def __init__(self, lane: ConsumeLane, asked: Asked, credit_bytes: int | None) -> None:
-        self._deliveries: Deliveries | ChannelDeliveries = Deliveries(lane, asked, credit_bytes)
-
-    @classmethod
-    def over(cls, deliveries: ChannelDeliveries) -> Self:
-        """Internal: return an iterator over all partitions of a handle."""
-        made = cls.__new__(cls)
-        made._deliveries = deliveries  # noqa: SLF001  its own instance
-        return made
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> list[Message]:
-        while True:
-            delivery = await self._deliveries.next()
-            if delivery is None:
-                raise StopAsyncIteration
-            if delivery.messages:
-                return delivery.messages
+    @staticmethod
+    def _items_of(delivery: Delivery) -> Sequence[Any]:
+        item = delivery.messages or delivery.signal
+        return (item,) if item else ()
 
     async def catch_up(
         self, point: Position | None = None, *, timeout_s: float | None = None
@@ -475,14 +555,11 @@ class BatchConsumption(Closing):
 
     async def aclose(self) -> None:
         """Stop consuming and release the iterator's resources. A second call has no effect."""
-        self._deliveries.close()
+        self._close()
 
 
 class BatchesAndSignals(BatchConsumption):
     """A ``BatchConsumption`` that also yields each ``TickSignal``."""
 
     async def __anext__(self) -> list[Message] | TickSignal:  # type: ignore[override]  # it yields more
-        while (delivery := await self._deliveries.next()) is not None:
-            if item := delivery.messages or delivery.signal:
-                return item
-        raise StopAsyncIteration
+        return await super().__anext__()

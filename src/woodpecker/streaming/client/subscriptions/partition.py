@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from bisect import bisect_right
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from operator import attrgetter
 from typing import NamedTuple
 
+from woodpecker.base.runtime.handout import Handout
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
     Closed,
@@ -29,7 +31,7 @@ from woodpecker.streaming.client.layout import origin_of
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.read.bounds import start_at
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
-from woodpecker.streaming.client.read.consumer import Asked
+from woodpecker.streaming.client.read.consumer import Asked, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries, check_origin
 from woodpecker.streaming.client.read.growth_gate import GrowthGate
 from woodpecker.streaming.client.read.joins import Joins
@@ -60,12 +62,31 @@ class Whole(NamedTuple):
     Attributes:
         turns: gets a turn whenever ``poll`` may have something new to return or to raise.
         store_before: stores what all partitions have acknowledged before their cuts for a number.
+        ended: the indexes of the partitions that have ended.
     """
 
     turns: Turns
     gate: GrowthGate
     joins: Joins
     store_before: Callable[[int], Awaitable[None]]
+    ended: set[int]
+
+
+class Gathered(NamedTuple):
+    """The deliveries of one partition that were polled ahead of the program.
+
+    Attributes:
+        keys, starts: the key of each one's first message, and its index in the handout.
+    """
+
+    handout: Handout[Message]
+    keys: list[Key]
+    starts: list[int]
+
+    def has_begun(self, key: Key) -> bool:
+        """Whether the program has come to the delivery with this key."""
+        at = bisect_right(self.keys, key)
+        return not at or self.starts[at - 1] < self.handout.taken
 
 
 class PartitionSubscription:
@@ -105,6 +126,7 @@ class PartitionSubscription:
         self._asked_at: Position | None = None  # where it last asked the leader for its progress
         self._committer: asyncio.Task[None] | None = None
         self._error: WoodpeckerError | None = None
+        self._gathered: Gathered | None = None
 
     def __str__(self) -> str:
         done = self._committed
@@ -188,15 +210,15 @@ class PartitionSubscription:
 
     # --- delivery ---
 
-    def poll(self) -> list[Message]:
+    def poll(self) -> Delivery | None:
         """Return the next messages that have arrived, if any. Raises: what has ended it."""
         acks, deliveries = self._opened
         self.check()
         while not acks.is_full:
             if (delivery := self._whole.gate.poll(self._number, deliveries)) is None:
-                return []
+                return None
             if messages := self._take(acks, delivery.messages, delivery.position):
-                return messages
+                return delivery._replace(messages=messages)
         deliveries.step_aside()
         if not self._is_full:
             self._is_full = True
@@ -207,7 +229,20 @@ class PartitionSubscription:
                 acks.outstanding,
                 acks.done,
             )
-        return []
+        return None
+
+    def note_gathered(self, handout: Handout[Message], start: int, first: Message) -> None:
+        """Refuse to acknowledge a delivery until the program has come to its ``first`` message."""
+        if not first.is_ephemeral:
+            if self._gathered is None or self._gathered.handout is not handout:
+                self._gathered = Gathered(handout, [], [])
+            # Other threads may be looking, and expect a start for each key.
+            self._gathered.starts.append(start)
+            self._gathered.keys.append(_place_of(first)[:2])
+
+    def _was_given(self, key: Key, acks: Acks) -> bool:
+        gathered = self._gathered
+        return key < acks.limit and (gathered is None or gathered.has_begun(key))
 
     def _take(self, acks: Acks, messages: list[Message], at: Position) -> list[Message]:
         """All of a delivery count as handed out at once, so no Progress behind them passes one."""
@@ -239,7 +274,8 @@ class PartitionSubscription:
         is_plain = (
             acks is not None
             and self._error is None
-            and (0, 0) <= key < acks.limit
+            and key[0] >= 0
+            and self._was_given(key, acks)
             and (origin is None or origin.vcid == self._info.vcid)
         )
         return key if is_plain else None
@@ -247,7 +283,7 @@ class PartitionSubscription:
     def acknowledge(self, message: Message | Position, *, is_through: bool) -> None:
         """Acknowledge one message, or with ``is_through`` all up to it."""
         if key := self.plain_key(message) or self._checked_key(message):
-            self.record(key, is_through)
+            self.record(key, is_through=is_through)
 
     def _checked_key(self, message: Message | Position) -> Key | None:
         """Raise why a message cannot be acknowledged. Return None if it needs no acknowledgement."""
@@ -263,12 +299,12 @@ class PartitionSubscription:
             )
             if not (may_be_original and (position < acks.done or acks.awaits(position))):
                 raise InvalidRequest(origin.differs_from(self._info.name))
-        if (key := (position.seq, position.index)) >= acks.limit:
+        if not self._was_given(key := (position.seq, position.index), acks):
             text = f"{position} was not delivered by subscription {self.name!r} since it was opened"
             raise InvalidRequest(text)
         return key
 
-    def record(self, key: Key, is_through: bool) -> None:  # noqa: FBT001  it can be deferred
+    def record(self, key: Key, *, is_through: bool = False) -> None:
         """Count an acknowledgement that has been checked."""
         acks = self._acks
         assert acks is not None
@@ -279,7 +315,8 @@ class PartitionSubscription:
         self._count += 1
         if self._count in (1, COMMIT_COUNT):
             self._wakeup.wake()
-        self._moved(acks)
+        if self._is_full or self._waiting:
+            self._moved(acks)
 
     def _moved(self, acks: Acks) -> None:
         if self._is_full and not acks.is_full:
@@ -417,6 +454,7 @@ class PartitionSubscription:
         """Nothing more is delivered or stored."""
         if self._error is None:
             self._error = error
+            self._whole.ended.add(self._number)
         if self._deliveries is not None:
             self._deliveries.consumer.end(error)
         for _, future in self._waiting:

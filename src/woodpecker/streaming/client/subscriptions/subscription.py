@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from types import TracebackType
 from typing import TYPE_CHECKING, NoReturn, Self
 
+from woodpecker.base.runtime.handout import Handout
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.base.runtime.waves import together
 from woodpecker.errors import (
@@ -26,6 +28,7 @@ from woodpecker.streaming.client.layout import RETRY_MS, Layout
 from woodpecker.streaming.client.messages import Message, tell_partition
 from woodpecker.streaming.client.read.catching_up import catch_up
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
+from woodpecker.streaming.client.read.gathering import Gathering, Numbered
 from woodpecker.streaming.client.read.growth_gate import GrowthGate
 from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.subscriptions.partition import (
@@ -80,8 +83,9 @@ class Subscription:
         self._stored_count = 0  # all before the cuts for this number is stored as acknowledged
         self._begin_parts()
         self._open_count = 0  # the parts up to this one are open
-        self._messages: Iterator[Message] = iter(())
-        self._source = self._parts[0]  # where those messages are from
+        self._handout = Handout[Message]()
+        self._sources = {0}  # the indexes of the parts that those messages are from
+        self._gathering = Gathering()
         self._tasks = TaskSet(env.runtime)
         self._opening = asyncio.Lock()
         self._error: WoodpeckerError | None = None
@@ -122,7 +126,6 @@ class Subscription:
                 self._open_count = 0
                 self._turns.ready.clear()
                 self._begin_parts()
-                self._source = self._parts[0]
                 raise
             self._layout.followers[self] = Subscription._on_growth
         return self
@@ -170,7 +173,7 @@ class Subscription:
 
     def _begin_parts(self) -> None:
         gate = GrowthGate(self._turns, follows=self._layout.is_whole)
-        self._whole = Whole(self._turns, gate, Joins(), self._store_before)
+        self._whole = Whole(self._turns, gate, Joins(), self._store_before, set())
         self._parts: list[PartitionSubscription] = []
         self._add_parts()
 
@@ -247,25 +250,52 @@ class Subscription:
         return self
 
     async def __anext__(self) -> Message:
-        self._source.check()
-        ready = self._turns.ready
-        while (message := next(self._messages, None)) is None:
-            if self._error is not None:
-                raise self._error
-            if not self._open_count:
-                raise Closed(f"subscription {self.name!r} is not open: {HOW_TO_OPEN}")
-            if not ready:
-                await self._turns.wait()
-                continue
-            number = next(iter(ready))
-            self._source = self._parts[number]
-            if messages := self._source.poll():
-                ready.move_to_end(number)
-                tell_partition(messages, number, self._layout.first_number)
-                self._messages = iter(messages)
-            else:
-                del ready[number]
+        while (message := self._take()) is None:
+            await self._fill(gathers=False)
         return message
+
+    def _take(self) -> Message | None:
+        """Return a message that was handed out, if there is one. Any one thread may call it."""
+        if self._whole.ended.isdisjoint(self._sources):
+            for message in self._handout.items:
+                return message
+        return None
+
+    async def _fill(self, *, gathers: bool = True) -> None:
+        """Wait until there is a message to take. With ``gathers``, add further deliveries."""
+        while True:
+            for number in self._sources:
+                self._parts[number].check()
+            # Another task may have filled it during the wait.
+            if self._handout.left:
+                return
+            self._gathering.check()
+            if (first := self._poll()) is not None:
+                break
+            await self._turns.wait()
+        found = self._gathering.after(first, self._poll) if gathers else [first]
+        handout = Handout(chain.from_iterable([delivery.messages for _, delivery in found]))
+        start = 0
+        for number, delivery in found:
+            if start:
+                self._parts[number].note_gathered(handout, start, delivery.messages[0])
+            start += len(delivery.messages)
+        self._sources, self._handout = {number for number, _ in found}, handout
+
+    def _poll(self) -> Numbered | None:
+        if self._error is not None:
+            raise self._error
+        if not self._open_count:
+            raise Closed(f"subscription {self.name!r} is not open: {HOW_TO_OPEN}")
+        ready = self._turns.ready
+        while ready:
+            number = next(iter(ready))
+            if (delivery := self._parts[number].poll()) is not None:
+                ready.move_to_end(number)
+                tell_partition(delivery.messages, number, self._layout.first_number)
+                return number, delivery
+            del ready[number]
+        return None
 
     # --- acknowledging ---
 
@@ -282,15 +312,16 @@ class Subscription:
             Fenced: Another consumer has taken over.
             Closed: The subscription is not open.
         """
-        part = self._source if len(self._parts) == 1 else self._part_of(message)
-        part.acknowledge(message, is_through=False)
+        self._part_of(message).acknowledge(message, is_through=False)
 
     async def ack_through(self, message: Message | Position) -> None:
         """Acknowledge a message and all earlier ones in its partition. It works like ``ack``."""
-        part = self._source if len(self._parts) == 1 else self._part_of(message)
-        part.acknowledge(message, is_through=True)
+        self._part_of(message).acknowledge(message, is_through=True)
 
     def _part_of(self, message: Message | Position) -> PartitionSubscription:
+        """Find the partition of a message. Any thread may call it."""
+        if len(self._parts) == 1:
+            return self._parts[0]
         if not isinstance(message, Position):
             return self._parts[message.partition]
         if (index := self._layout.known_index_of(message)) >= len(self._parts):
