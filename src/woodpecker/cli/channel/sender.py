@@ -21,7 +21,7 @@ from woodpecker.cli.common.sources import Source
 from woodpecker.errors import InvalidRequest, Overloaded, WoodpeckerError
 from woodpecker.log.entry import Entry
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.client.messages import Item, Keyed, Message, as_message, item_of
 from woodpecker.streaming.client.write.producer import Producer, Transaction
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.producer_names import name_of
@@ -150,16 +150,25 @@ class _Sender:
         self._last: Position | None = None
         self._count = 0
 
-    async def put(self, messages: Sequence[Message]) -> None:
+    async def put(self, messages: Sequence[Item]) -> None:
         """Pass them on; waits for room. Raises: what makes an earlier one fail."""
+        submit, keep = self._producer.submit, self._in_flight.append
         for message in messages:
-            if len(message.payload) > LARGE_BYTES:
+            payload = message if isinstance(message, bytes) else message.payload
+            if len(payload) > LARGE_BYTES:
                 await self._settle()
-                self._note(await self._producer.send(message))
-            else:
-                await self._submit(message)
-        while self._in_flight and self._in_flight[0].done():
-            self._note(self._in_flight.popleft().result())
+                self._note([await self._producer.send(as_message(message))])
+                continue
+            while True:
+                try:
+                    if isinstance(message, Keyed):
+                        keep(submit(payload, key=message.key))
+                    else:
+                        keep(submit(message))
+                    break
+                except Overloaded:
+                    await self._producer.ready()
+        self._note_done()
 
     async def put_if(self, condition: Condition, messages: Sequence[Message]) -> None:
         """Send them as one batch, and wait for it. Raises: Conflict."""
@@ -170,8 +179,7 @@ class _Sender:
         except asyncio.CancelledError:
             print("woodpecker: stopped; all messages are written, or none", file=sys.stderr)
             raise
-        for position in positions:
-            self._note(position)
+        self._note(positions)
 
     async def finish(self) -> Produced:
         """Wait for all."""
@@ -180,11 +188,8 @@ class _Sender:
 
     def durable(self) -> Produced:
         """What is known to be durable."""
-        while self._in_flight and self._in_flight[0].done():
-            future = self._in_flight.popleft()
-            if future.cancelled() or future.exception() is not None:
-                break
-            self._note(future.result())
+        with suppress(WoodpeckerError, asyncio.CancelledError):
+            self._note_done()
         return Produced(
             count=self._count,
             first=_input_position(self._first),
@@ -194,24 +199,26 @@ class _Sender:
             partitions=self._partitions,
         )
 
-    async def _submit(self, message: Message) -> None:
-        while True:
-            try:
-                self._in_flight.append(self._producer.submit(message))
-            except Overloaded:
-                await self._producer.ready()
-            else:
-                return
-
     async def _settle(self) -> None:
         while self._in_flight:
-            self._note(await self._in_flight[0])
-            self._in_flight.popleft()
+            await self._in_flight[0]
+            self._note_done()
 
-    def _note(self, position: Position | None) -> None:
-        self._count += 1
-        self._first = self._first or position
-        self._last = position
+    def _note_done(self) -> None:
+        """Count the oldest messages that are durable. Raises: the error of the first that failed."""
+        in_flight, positions = self._in_flight, []
+        try:
+            while in_flight and in_flight[0].done():
+                positions.append(in_flight[0].result())
+                in_flight.popleft()
+        finally:
+            self._note(positions)
+
+    def _note(self, positions: Sequence[Position | None]) -> None:
+        if positions:
+            self._count += len(positions)
+            self._first = self._first or positions[0]
+            self._last = positions[-1]
 
 
 async def _batch(
@@ -220,8 +227,8 @@ async def _batch(
     """Read the whole input, but stop as soon as it cannot fit into one batch."""
     settings, batch, size_bytes = client.environment.settings, list[Message](), 0
     async for messages in _messages(feed, request):
-        batch += messages
-        size_bytes += sum(len(message.payload) for message in messages)
+        batch += (added := list(map(as_message, messages)))
+        size_bytes += sum(len(message.payload) for message in added)
         if size_bytes > settings.batch_max_bytes or len(batch) > settings.batch_max_messages:
             raise InvalidRequest(
                 "--unchanged-since sends one batch of at most "
@@ -262,10 +269,10 @@ async def in_transaction(
     )
 
 
-async def _send_parts(transaction: Transaction, messages: Sequence[Message]) -> None:
+async def _send_parts(transaction: Transaction, messages: Sequence[Item]) -> None:
     part: list[Message] = []
     size_bytes = 0
-    for message in messages:
+    for message in map(as_message, messages):
         if part and size_bytes + message.size_bytes > BATCH_BYTES:
             await transaction.send_many(part)
             part, size_bytes = [], 0
@@ -274,7 +281,7 @@ async def _send_parts(transaction: Transaction, messages: Sequence[Message]) -> 
     await transaction.send_many(part)
 
 
-async def _messages(feed: Feed | None, request: ProduceOptions) -> AsyncIterator[list[Message]]:
+async def _messages(feed: Feed | None, request: ProduceOptions) -> AsyncIterator[list[Item]]:
     is_plain = request.form is MessageFormat.LINES and request.key_from is None
     warned: set[str] = set()
     if feed is None:
@@ -282,7 +289,7 @@ async def _messages(feed: Feed | None, request: ProduceOptions) -> AsyncIterator
         if is_plain:
             yield [_plain(text, request) for text in texts]
         else:
-            yield [_message(found, request, warned) for found in documents_in(texts)]
+            yield _parsed(documents_in(texts), request, warned)
     elif is_plain:
         lines = Lines()
         while chunk := await feed.read():
@@ -293,32 +300,36 @@ async def _messages(feed: Feed | None, request: ProduceOptions) -> AsyncIterator
     else:
         documents = Documents()
         while chunk := await feed.read():
-            yield [_message(found, request, warned) for found in documents.cut(chunk)]
-        yield [_message(found, request, warned) for found in documents.rest()]
+            yield _parsed(documents.cut(chunk), request, warned)
+        yield _parsed(documents.rest(), request, warned)
 
 
-def _plain(payload: bytes, request: ProduceOptions) -> Message:
+def _plain(payload: bytes, request: ProduceOptions) -> Item:
     if request.delete:
         return Message.tombstone(payload)
-    return Message(payload, key=request.key, type=request.type)
+    return item_of(payload, request.key, None, request.type)
 
 
-def _message(found: Document, request: ProduceOptions, warned: set[str]) -> Message:
+def _parsed(found: list[Document], request: ProduceOptions, warned: set[str]) -> list[Item]:
     if request.form is MessageFormat.JSONL:
-        message = message_from_json(*found)
-        key = request.key or message.key
-        type_ = request.type or message.type
-        for field, own, used in (("key", message.key, key), ("type", message.type, type_)):
-            if own not in (None, used) and field not in warned:
-                warned.add(field)
-                warn(
-                    f"--{field} replaces the {field} that line {found.line} has, and that of every "
-                    f"later line: leave out --{field} to keep them"
-                )
-        return Message(message.payload, key=key, properties=message.pairs, type=type_)
-    assert request.key_from is not None
-    key = key_in(found.data, request.key_from, found.line)
-    return Message(found.data, key=key, type=request.type)
+        return [_from_jsonl(document, request, warned) for document in found]
+    field, type_ = request.key_from, request.type
+    assert field is not None
+    return [item_of(data, key_in(data, field, line), None, type_) for data, line in found]
+
+
+def _from_jsonl(found: Document, request: ProduceOptions, warned: set[str]) -> Message:
+    message = message_from_json(*found)
+    key = request.key or message.key
+    type_ = request.type or message.type
+    for field, own, used in (("key", message.key, key), ("type", message.type, type_)):
+        if own not in (None, used) and field not in warned:
+            warned.add(field)
+            warn(
+                f"--{field} replaces the {field} that line {found.line} has, and that of every "
+                f"later line: leave out --{field} to keep them"
+            )
+    return Message(message.payload, key=key, properties=message.pairs, type=type_)
 
 
 def _input_position(position: Position | None) -> InputPosition | None:

@@ -34,7 +34,8 @@ class Document(NamedTuple):
 
 def decode(data: bytes) -> Any:  # noqa: ANN401  whatever JSON can hold
     """One JSON value. Raises: ValueError: it is none, or nested beyond reason."""
-    if data.count(b"[") + data.count(b"{") > DEEPEST and _is_too_deep(data):
+    may_be_deep = len(data) > DEEPEST and data.count(b"[") + data.count(b"{") > DEEPEST
+    if may_be_deep and _is_too_deep(data):
         raise ValueError(_TOO_DEEP)
     try:
         return msgspec.json.decode(data)
