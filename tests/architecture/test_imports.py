@@ -58,6 +58,7 @@ THIRD_PARTY = {
     "woodpecker.streaming.frames": {"msgspec"},
     "woodpecker.streaming.message_columns": {"msgspec"},
     "woodpecker.streaming.work_frames": {"msgspec"},
+    "woodpecker.streaming.client.messages": {"msgspec"},
     "woodpecker.streaming.client.queues.worker": {"msgspec"},
     "woodpecker.streaming.node": {"msgspec"},
     "woodpecker.kafka": {"msgspec"},
