@@ -1,4 +1,5 @@
 // Requests to /api/v1: single, repeated, or as a stream of events. A hidden page makes no requests.
+// Every request has a time limit. A read that fails is repeated, and a change never is.
 
 import { useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { parseExactly } from "./json.js";
@@ -8,6 +9,9 @@ const ROOT = "api/v1";
 // Each console under the same host name has its own login.
 const TOKEN = `woodpecker token ${location.pathname}`;
 const AGAIN_MS = 1500;
+const ANSWER_MS = 35000; // The member itself gives up after 30 s, and then says why.
+const LATE_MS = 8000; // After this long, a page says that it is still waiting.
+const SILENCE_MS = 12000; // The member writes to a stream at least every 5 s.
 const LOGOUT_MS = 10000;
 
 // Called with a message when the user has to log in.
@@ -33,7 +37,7 @@ export async function login(user, key) {
 
 export async function logout() {
   try {
-    await send("/logout", { method: "POST", signal: AbortSignal.timeout(LOGOUT_MS) });
+    await ask("/logout", { method: "POST", limitMs: LOGOUT_MS });
   } catch (error) {
     // A token that the member no longer knows is logged out already.
     if (error.code !== "login") alert(`This browser is logged out, but its token may stay valid for up to 12 hours: ${error.message}.`);
@@ -44,32 +48,102 @@ export async function logout() {
 
 export const isKnown = () => localStorage.getItem(TOKEN) !== null;
 
-// Raises Refused, AbortError.
-async function send(path, options = {}) {
-  const token = localStorage.getItem(TOKEN);
-  const headers = token ? { Authorization: `Bearer ${token}`, ...options.headers } : options.headers;
-  let reply;
-  try {
-    reply = await fetch(ROOT + path, { ...options, headers });
-  } catch (error) {
-    if (error.name === "AbortError") throw error;
-    throw new Refused("away", "the member does not respond");
-  }
-  if (reply.ok) return reply;
-  const found = await reply.json().catch(() => null);
-  const problem = found?.error ?? { code: "away", message: `the server responded with status ${reply.status}` };
-  if (problem.code === "login") gate.turnedAway(problem.message);
-  throw new Refused(problem.code, problem.message);
-}
-
+// `code` is the API's, or "away" if the member did not respond, or "refused" if the HTTP server or a proxy refused.
 export class Refused extends Error {
   constructor(code, message) {
     super(message);
     this.code = code;
   }
+
+  get isPassing() {
+    return ["away", "unavailable", "overloaded"].includes(this.code);
+  }
 }
 
-export const ask = async (path, options) => parseExactly(await (await send(path, options)).text());
+const silentFor = (ms) => new Refused("away", `the member has not responded for ${ms / 1000} s`);
+
+async function refusalOf(reply) {
+  const text = await reply.text();
+  const type = reply.headers.get("Content-Type") ?? "";
+  const problem = type.startsWith("application/json") && JSON.parse(text).error;
+  if (problem?.code === "login") gate.turnedAway(problem.message);
+  if (problem?.code) return new Refused(problem.code, problem.message);
+  const reason = type.startsWith("text/plain") ? text.trim().slice(0, 300) : "";
+  const status = `the server responded with status ${reply.status} ${reply.statusText}`.trim();
+  return new Refused(reply.status < 500 ? "refused" : "away", reason || status);
+}
+
+// Yields the text of a response as it arrives. Raises Refused, also after `limitMs` of silence, and AbortError.
+async function* textOf(route, { signal, limitMs = ANSWER_MS, ...options } = {}) {
+  const token = localStorage.getItem(TOKEN);
+  const headers = token ? { Authorization: `Bearer ${token}`, ...options.headers } : options.headers;
+  const ending = new AbortController();
+  const watch = () => setTimeout(() => ending.abort(), limitMs);
+  let timer = watch();
+  try {
+    const reply = await fetch(ROOT + route, { ...options, headers, signal: AbortSignal.any([ending.signal, signal ?? ending.signal]) });
+    if (!reply.ok) throw await refusalOf(reply);
+    const reader = reply.body.pipeThrough(new TextDecoderStream()).getReader();
+    for (let part = { value: "" }; !part.done; part = await reader.read()) {
+      clearTimeout(timer);
+      timer = watch();
+      yield part.value;
+    }
+  } catch (error) {
+    signal?.throwIfAborted();
+    if (error instanceof Refused) throw error;
+    throw ending.signal.aborted ? silentFor(limitMs) : new Refused("away", "the member does not respond");
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+// Makes a request that changes nothing, such as a read or a preview. `body` is sent as JSON. Raises Refused, AbortError.
+export async function ask(route, { body, ...options } = {}) {
+  const content = body && { body: JSON.stringify(body), headers: { "Content-Type": "application/json" } };
+  let text = "";
+  for await (const part of textOf(route, { ...options, ...content })) text += part;
+  try {
+    return parseExactly(text);
+  } catch {
+    throw new Refused("away", "the response is incomplete, or it came from a proxy and not from the member");
+  }
+}
+
+// Makes a change. Raises Refused, whose code is "outcome_unknown" if the change may have been made.
+export async function change(route, body) {
+  try {
+    return await ask(route, { method: "POST", body });
+  } catch (error) {
+    if (error.code !== "away") throw error;
+    throw new Refused("outcome_unknown", `${error.message}, so the outcome is unknown: check it before you try again`);
+  }
+}
+
+// The state of a button or form: { run, reset, isBusy, isBlocked, found, error }. `<Trouble state=…>` shows its error.
+// `run(...)` calls `work(...)`, whose result becomes `found`. It does nothing while `isBlocked`, which holds while the
+// work runs, and from a success or an unknown outcome until `reset()`: a double click can be slower than the member.
+// Work that `isRepeatable`, such as a preview, blocks only while it runs, and `reset()` discards its pending result.
+export function useAction(work, { isRepeatable = false } = {}) {
+  // A second click can arrive before the page is rendered again, so the state lives in a ref.
+  const state = useRef({});
+  const [, render] = useState();
+  const set = (next) => render((state.current = next));
+  const run = async (...values) => {
+    if (state.current.isBlocked) return;
+    const running = { isBusy: true, isBlocked: true };
+    set(running);
+    let result;
+    try {
+      result = { found: await work(...values), isBlocked: !isRepeatable };
+    } catch (error) {
+      result = { error, isBlocked: !isRepeatable && error.code === "outcome_unknown" };
+    }
+    if (state.current === running) set(result);
+  };
+  const reset = () => (isRepeatable || !state.current.isBusy) && set({});
+  return { isBusy: false, isBlocked: false, found: null, error: null, ...state.current, run, reset };
+}
 
 export const path = (...parts) => "/" + parts.map(encodeURIComponent).join("/");
 
@@ -78,90 +152,79 @@ export function query(values) {
   return given.length ? `?${new URLSearchParams(given)}` : "";
 }
 
-// The newest answer of a route and what went wrong last; asked every `everyMs` while the page is seen.
-export function usePoll(route, everyMs = 2000, onAnswer = null) {
-  const [state, setState] = useState({ route, found: null, error: null, at: 0 });
-  const told = useRef(onAnswer);
-  told.current = onAnswer;
-  useEffect(() => {
-    let timer = 0;
-    let leaving = new AbortController();
-    const look = async () => {
-      clearTimeout(timer);
-      if (document.hidden) return;
-      try {
-        const found = await ask(route, { signal: leaving.signal });
-        told.current?.(found);
-        setState({ route, found, error: null, at: Date.now() });
-      } catch (error) {
-        if (error.name === "AbortError") return;
-        setState((before) => ({
-          ...(before.route === route ? before : { found: null, at: 0 }),
-          route,
-          error,
-        }));
-      }
-      if (everyMs) timer = setTimeout(look, everyMs);
-    };
-    look();
-    document.addEventListener("visibilitychange", look);
-    return () => {
-      document.removeEventListener("visibilitychange", look);
-      clearTimeout(timer);
-      leaving.abort();
-    };
-  }, [route, everyMs]);
-  return state.route === route ? state : { route, found: null, error: null, at: 0 };
-}
-
-// The events of a live route: [name, data].
-async function* eventsOf(route, signal) {
-  const reply = await send(route, { signal });
-  const reader = reply.body.pipeThrough(new TextDecoderStream()).getReader();
-  let text = "";
-  for (;;) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    const parts = (text + value).split("\n\n");
-    text = parts.pop();
-    for (const part of parts) {
-      const [, name, data] = part.match(/^event: (\w+)\ndata: (.*)$/) ?? [];
-      if (name) yield [name, parseExactly(data)];
-    }
-  }
-}
-
-// Events of a live route while it is on and the page is seen; returns why nothing comes, if so.
-export function useEvents(route, isOn, onMessages) {
-  const [trouble, setTrouble] = useState("");
-  const told = useRef(onMessages);
-  told.current = onMessages;
+// Calls `step(signal)` while the page is seen. It returns the pause before the next call in ms, or null to stop.
+// A step that fails goes to `onError`, which returns the same.
+function useSteps(step, onError, inputs) {
   useEffect(() => {
     let leaving = new AbortController();
-    const follow = async () => {
+    const repeat = async () => {
       leaving.abort();
       const { signal } = (leaving = new AbortController());
-      while (isOn && !document.hidden && !signal.aborted) {
-        try {
-          for await (const [name, found] of eventsOf(route, signal)) {
-            if (signal.aborted) return;
-            setTrouble(name === "end" ? found.message : "");
-            if (name === "end") return;
-            told.current(found);
-          }
-        } catch (error) {
-          if (signal.aborted) return;
-          setTrouble(`${error.message}; reconnecting`);
-        }
-        await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
+      while (!document.hidden && !signal.aborted) {
+        const pauseMs = await step(signal).catch((error) => (signal.aborted ? null : onError(error)));
+        if (pauseMs === null) return;
+        await new Promise((resolve) => setTimeout(resolve, pauseMs));
       }
     };
-    follow();
-    document.addEventListener("visibilitychange", follow);
+    repeat();
+    document.addEventListener("visibilitychange", repeat);
     return () => {
-      document.removeEventListener("visibilitychange", follow);
+      document.removeEventListener("visibilitychange", repeat);
       leaving.abort();
     };
-  }, [route, isOn]);
-  return trouble;
+  }, inputs);
+}
+
+// The newest answer of a route and what went wrong since. It is read every `everyMs`, or with 0 until it succeeds.
+// Nothing is read while `route` is null.
+export function usePoll(route, everyMs = 2000, onAnswer = null) {
+  const blank = { route, found: null, error: null, at: 0 };
+  const [state, setState] = useState(blank);
+  const told = useRef(onAnswer);
+  told.current = onAnswer;
+  const fail = (error) => {
+    setState((before) => ({ ...(before.route === route ? before : blank), error }));
+    return everyMs || (error.isPassing ? AGAIN_MS : null);
+  };
+  const look = async (signal) => {
+    if (route === null) return null;
+    const late = setTimeout(() => fail(silentFor(LATE_MS)), LATE_MS);
+    const found = await ask(route, { signal }).finally(() => clearTimeout(late));
+    signal.throwIfAborted();
+    setState({ route, found, error: null, at: Date.now() });
+    told.current?.(found);
+    return everyMs || null;
+  };
+  useSteps(look, fail, [route, everyMs]);
+  return state.route === route ? state : blank;
+}
+
+// Passes on the events of a live route while it is on. Returns { error }, which says why none can arrive.
+export function useEvents(route, isOn, onMessages) {
+  const [error, setError] = useState(null);
+  const told = useRef(onMessages);
+  told.current = onMessages;
+  const fail = (found) => {
+    setError(found.isPassing ? new Refused(found.code, `${found.message}; reconnecting`) : found);
+    return found.isPassing ? AGAIN_MS : null;
+  };
+  const follow = async (signal) => {
+    if (!isOn) return null;
+    let text = "";
+    for await (const more of textOf(route, { signal, limitMs: SILENCE_MS })) {
+      signal.throwIfAborted();
+      setError(null);
+      const parts = (text + more).split("\n\n");
+      text = parts.pop();
+      for (const part of parts) {
+        const [, name, data] = part.match(/^event: (\w+)\ndata: (.*)$/s) ?? [];
+        const found = name && parseExactly(data);
+        if (name === "end") throw new Refused(found.code, found.message);
+        if (name) told.current(found);
+      }
+    }
+    throw new Refused("away", "the member closed the connection");
+  };
+  useSteps(follow, fail, [route, isOn]);
+  return { error: isOn ? error : null };
 }

@@ -133,7 +133,7 @@ function Live({ name, wanted, isOn, form, onLeave }) {
     }));
   };
   const { key, text, type, partition } = wanted;
-  const trouble = useEvents(`${path("channels", name, "tail")}${query({ key, text, type, partition })}`, isOn, add);
+  const stream = useEvents(`${path("channels", name, "tail")}${query({ key, text, type, partition })}`, isOn, add);
   const rate = live.recent.reduce((sum, [, found]) => sum + found, 0) / (RATE_MS / 1000);
   return html`
     <p class="live">
@@ -142,7 +142,7 @@ function Live({ name, wanted, isOn, form, onLeave }) {
       ${live.leftOut > 0 && html`<span>${count(live.leftOut)} skipped to keep up</span>`}
       ${!isOn && html`<button type="button" class="quiet" onClick=${onLeave}>Back to stored messages</button>`}
     </p>
-    ${trouble && html`<p class="trouble" role="alert"><${Text} value=${trouble} /></p>`}
+    <${Trouble} state=${stream} />
     <${Rows} name=${name} messages=${live.messages} form=${form} empty="Waiting for new messages …" />
   `;
 }
