@@ -8,16 +8,12 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 
 from woodpecker.streaming.codec.broadcast_origin import has_origin
-from woodpecker.streaming.codec.kafka_records import (
-    BROADCAST_EPOCH,
-    Packer,
-    Record,
-    with_producer_epoch,
-)
+from woodpecker.streaming.codec.kafka_records import BROADCAST_EPOCH, Packer, with_producer_epoch
+from woodpecker.streaming.codec.kafka_writing import RecordHeaders
 from woodpecker.streaming.core.steps import at_once
 from woodpecker.streaming.core.values import TOMBSTONE, is_tombstone
 from woodpecker.streaming.frames import Messages
-from woodpecker.streaming.message_columns import pair_counts, steps_of
+from woodpecker.streaming.message_columns import cut, pair_counts, steps_of
 from woodpecker.streaming.unpacking import TYPE_HEADER
 
 
@@ -46,7 +42,10 @@ def packing(
     """Do the same as ``batch_of``, and yield the work of each step."""
     packer = Packer(ticks[0] // 1000)
     for begin, end, work in steps_of(len(messages), pair_counts(messages)):
-        packer.add(_records(messages, range(begin, end), ticks, deltas))
+        part, times_ms = cut(messages, begin, end), [tick // 1000 for tick in ticks[begin:end]]
+        keys = [key or None for key in part.keys]
+        values, headers = _values_and_headers(part)
+        packer.add(deltas[begin:end] or range(begin, end), times_ms, keys, values, headers)
         yield work
     batch = packer.finish(offset, epoch)
     # A mirror keeps the header, by which its readers tell a broadcast from a forgery [C891].
@@ -55,19 +54,19 @@ def packing(
     return batch
 
 
-def _records(
-    messages: Messages, indexes: range, ticks: Sequence[int], deltas: Sequence[int]
-) -> list[Record]:
-    records = []
-    for index in indexes:
-        payload = messages.payloads[index]
-        headers = messages.properties[index] if messages.properties else ()
-        value: bytes | None = payload
-        if not payload and is_tombstone(payload, headers):
-            value, headers = None, tuple(pair for pair in headers if pair[0] != TOMBSTONE)
-        if messages.types and messages.types[index]:
-            headers = (*headers, (TYPE_HEADER, messages.types[index].encode()))
-        key = messages.keys[index] if messages.keys else b""
-        delta = deltas[index] if deltas else index
-        records.append(Record(delta, ticks[index] // 1000, key or None, value, headers))
-    return records
+def _values_and_headers(
+    messages: Messages,
+) -> tuple[Sequence[bytes | None], Sequence[RecordHeaders]]:
+    """Make a null of each tombstone, and a header of each type."""
+    if not (messages.properties or messages.types):
+        return messages.payloads, ()
+    values: list[bytes | None] = [*messages.payloads]
+    headers = [*messages.properties] or [()] * len(values)
+    for index, payload in enumerate(messages.payloads):
+        if not payload and is_tombstone(payload, headers[index]):
+            values[index] = None
+            headers[index] = tuple(pair for pair in headers[index] if pair[0] != TOMBSTONE)
+    for index, type_ in enumerate(messages.types):
+        if type_:
+            headers[index] = (*headers[index], (TYPE_HEADER, type_.encode()))
+    return values, headers

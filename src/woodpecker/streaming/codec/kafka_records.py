@@ -13,9 +13,10 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from dataclasses import replace
 from enum import Enum, auto
+from io import BytesIO
 from itertools import islice, pairwise, repeat
+from operator import attrgetter, sub
 
 from msgspec import Struct
 
@@ -30,6 +31,7 @@ from woodpecker.streaming.codec.kafka_compression import (
     decompressing,
     may_exceed,
 )
+from woodpecker.streaming.codec.kafka_writing import RecordHeaders, encode_records
 from woodpecker.streaming.core.queues.dead_letters import CHANNEL
 
 # Base offset, length, leader epoch, magic and CRC, followed by the fields of _COVERED.
@@ -68,8 +70,7 @@ DELETE_HORIZON = 0x40
 # and consumers ignore the epoch of a batch without a producer id.
 BROADCAST_EPOCH = -22_338
 _WITHOUT_FIRST_TIME = APPEND_TIME | DELETE_HORIZON
-
-RecordHeaders = tuple[tuple[bytes, bytes | None], ...]
+_FIELDS = attrgetter("offset_delta", "time_ms", "key", "value", "headers")
 
 
 class Defect(Enum):
@@ -667,22 +668,17 @@ class KeyedBatch:
         newest_ms = head.newest_ms
         if not head.attributes & APPEND_TIME:
             newest_ms = valid_time(head.base_ms + self._newest_delta_ms)
-        covered = (
-            _COVERED.pack(
-                head.attributes,
-                self._last_delta,
-                head.base_ms,
-                newest_ms,
-                head.producer_id,
-                head.producer_epoch,
-                head.sequence,
-                self._kept_count,
-            )
-            + self._packed
+        covered = _COVERED.pack(
+            head.attributes,
+            self._last_delta,
+            head.base_ms,
+            newest_ms,
+            head.producer_id,
+            head.producer_epoch,
+            head.sequence,
+            self._kept_count,
         )
-        length = _CRC_FROM - _LENGTH_FROM + len(covered)
-        start = _UNCOVERED.pack(head.base_offset, length, head.leader_epoch, MAGIC, crc32c(covered))
-        return start + covered
+        return _batch_of(head.base_offset, head.leader_epoch, (covered, self._packed))
 
 
 def valid_time(time_ms: int) -> int:
@@ -696,32 +692,44 @@ def valid_time(time_ms: int) -> int:
 def pack(records: Sequence[Record], *, base_offset: int, leader_epoch: int = -1) -> bytes:
     """Build an uncompressed batch from records in the order of their offsets."""
     packer = Packer(records[0].time_ms)
-    packer.add(records)
+    packer.add(*zip(*map(_FIELDS, records), strict=True))
     return packer.finish(base_offset, leader_epoch)
 
 
 class Packer:
-    """Does the same as ``pack`` for records that are added a few at a time."""
+    """Does the same as ``pack`` for records that are added a few at a time, in columns."""
 
     def __init__(self, first_ms: int) -> None:
         self._first_ms = self._newest_ms = first_ms
         self._count = self._last_delta = 0
-        self._covered = bytearray(_COVERED.size)
+        self._parts: list[bytes] = []
 
-    def add(self, records: Sequence[Record]) -> None:
-        """Append at least one record."""
-        for record in records:
-            _write_record(self._covered, record, self._first_ms)
-        self._count += len(records)
-        self._newest_ms = max(self._newest_ms, *[record.time_ms for record in records])
-        self._last_delta = max(records[-1].offset_delta, self._count - 1)
+    def add(
+        self, deltas: Sequence[int], times_ms: Sequence[int], keys: Sequence[bytes | None],
+        values: Sequence[bytes | None], headers: Sequence[RecordHeaders],
+    ) -> None:  # fmt: skip
+        """Append at least one record. ``keys`` and ``headers`` may be empty if none has any."""
+        deltas_ms = map(sub, times_ms, repeat(self._first_ms))
+        self._parts += encode_records(deltas, deltas_ms, keys, values, headers)
+        self._count += len(values)
+        self._newest_ms = max(self._newest_ms, *times_ms)
+        self._last_delta = max(deltas[-1], self._count - 1)
 
     def finish(self, base_offset: int, leader_epoch: int) -> bytes:
         """Return the batch."""
-        covered, times_ms = self._covered, (self._first_ms, self._newest_ms)
-        _COVERED.pack_into(covered, 0, 0, self._last_delta, *times_ms, -1, -1, -1, self._count)
-        length = _CRC_FROM - _LENGTH_FROM + len(covered)
-        return _UNCOVERED.pack(base_offset, length, leader_epoch, MAGIC, crc32c(covered)) + covered
+        times_ms = self._first_ms, self._newest_ms
+        head = _COVERED.pack(0, self._last_delta, *times_ms, -1, -1, -1, self._count)
+        return _batch_of(base_offset, leader_epoch, [head, *self._parts])
+
+
+def _batch_of(base_offset: int, leader_epoch: int, covered: Sequence[bytes | bytearray]) -> bytes:
+    """Return a batch from the pieces that its checksum covers."""
+    # Unlike a bytearray, this takes and returns bytes without another copy.
+    batch = BytesIO(b"".join((bytes(_CRC_FROM), *covered)))
+    with batch.getbuffer() as view:
+        length, checksum = len(view) - _LENGTH_FROM, crc32c(view[_CRC_FROM:])
+        _UNCOVERED.pack_into(view, 0, base_offset, length, leader_epoch, MAGIC, checksum)
+    return batch.getvalue()
 
 
 def from_offset(batch: bytes, offset: int) -> Generator[int, None, bytes | None]:
@@ -742,13 +750,16 @@ def from_offset(batch: bytes, offset: int) -> Generator[int, None, bytes | None]
         raise Corrupt(str(error)) from error
     plain, count, last_delta, first_ms, newest_ms = bytearray(), 0, 0, -1, -1
     for part in OpenBatch(batch).scan() if shift < head.span else ():
-        for index, record in zip(part.indexes, part.records(), strict=True):
-            if index >= shift:
-                time_ms, last_delta = valid_time(record.time_ms), index - shift
-                first_ms, newest_ms = first_ms if count else time_ms, max(newest_ms, time_ms)
-                count += 1
-                moved = replace(record, offset_delta=last_delta, time_ms=time_ms)
-                _write_record(plain, moved, first_ms)
+        if rows := [row for row, index in enumerate(part.indexes) if index >= shift]:
+            first = rows[0]
+            deltas = [index - shift for index in part.indexes[first:]]
+            times_ms = [*map(valid_time, part.times_ms[first:])]
+            first_ms, newest_ms = first_ms if count else times_ms[0], max(newest_ms, *times_ms)
+            count, last_delta = count + len(rows), deltas[-1]
+            headers = [part.headers.get(row, ()) for row in rows]
+            deltas_ms = map(sub, times_ms, repeat(first_ms))
+            keys, values = part.keys[first:], part.values[first:]
+            plain += b"".join(encode_records(deltas, deltas_ms, keys, values, headers))
         yield 2 * part.work
     if not count:
         return None
@@ -757,36 +768,4 @@ def from_offset(batch: bytes, offset: int) -> Generator[int, None, bytes | None]
     for piece in compressing(attributes & 7, plain):
         pieces.append(piece)
         yield STEP_RECORDS
-    covered = b"".join(pieces)
-    length = _CRC_FROM - _LENGTH_FROM + len(covered)
-    return _UNCOVERED.pack(offset, length, head.leader_epoch, MAGIC, crc32c(covered)) + covered
-
-
-def _write_record(out: bytearray, record: Record, first_ms: int) -> None:
-    body = bytearray(b"\0")
-    _put_varint(body, record.time_ms - first_ms)
-    _put_varint(body, record.offset_delta)
-    _put_field(body, record.key)
-    _put_field(body, record.value)
-    _put_varint(body, len(record.headers))
-    for name, value in record.headers:
-        _put_field(body, name)
-        _put_field(body, value)
-    _put_varint(out, len(body))
-    out += body
-
-
-def _put_field(out: bytearray, data: bytes | None) -> None:
-    if data is None:
-        out.append(1)  # -1
-    else:
-        _put_varint(out, len(data))
-        out += data
-
-
-def _put_varint(out: bytearray, value: int) -> None:
-    rest = (value << 1) ^ (value >> 63)
-    while rest > 0x7F:
-        out.append(rest & 0x7F | 0x80)
-        rest >>= 7
-    out.append(rest)
+    return _batch_of(offset, head.leader_epoch, pieces)

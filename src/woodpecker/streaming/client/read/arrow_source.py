@@ -19,7 +19,8 @@ from woodpecker.streaming.client.read.bounds import stop_at
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries
-from woodpecker.streaming.codec.kafka_records import RecordColumns, RecordHeaders
+from woodpecker.streaming.codec.kafka_records import RecordColumns
+from woodpecker.streaming.codec.kafka_writing import RecordHeaders
 from woodpecker.streaming.core.queues import dead_letters
 from woodpecker.streaming.core.values import (
     TOMBSTONE,
