@@ -53,6 +53,29 @@ def test_batches_of_others_are_read(codec):
     assert records[4].key is None
 
 
+FIELDS = st.none() | st.sampled_from([0, 1, 63, 64, 999, 8191, 8192]).map(bytes)
+
+
+@settings(max_examples=30, deadline=None)
+@given(
+    st.lists(
+        st.tuples(
+            st.integers(0, 1 << 50), FIELDS, FIELDS, st.sampled_from([[], HEADERS, [("", b"")]])
+        ),
+        min_size=1,
+        max_size=4,
+    )
+)
+def test_our_records_have_the_bytes_that_others_give_them(rows):
+    builder = DefaultRecordBatchBuilder(2, 0, False, -1, -1, -1, 1 << 20)
+    records = []
+    for number, (time_ms, key, value, headers) in enumerate(rows):
+        builder.append(number, time_ms, key, value, headers)
+        pairs = tuple((name.encode(), data) for name, data in headers)
+        records.append(Record(number, time_ms, key, value, pairs))
+    assert pack(records, base_offset=0) == builder.build()
+
+
 def test_what_we_build_others_read():
     records = [Record(n, 5000 - n, None, b"%d" % n, ((b"h", b"x"),)) for n in range(300)]
     data = pack(records, base_offset=9, leader_epoch=7)
