@@ -265,6 +265,8 @@ class Subscribe:
         marks_nulls: records that the server unpacks may get the property ``unpacking.NULLS``.
         joins: a batch may be divided by the credit, because the client heeds ``Data.more`` [C800].
         needs_tombstones_from: refuse it rather than let it miss a tombstone from here on [C883].
+        takes_stored: the payloads of a batch may come as the archive stores them. A batch of up
+            to half the credit is then never divided.
     """
 
     consumer: int  # chosen by the client, unique on this stream
@@ -279,6 +281,7 @@ class Subscribe:
     marks_nulls: bool = False
     joins: bool = False
     needs_tombstones_from: Position | None = None
+    takes_stored: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

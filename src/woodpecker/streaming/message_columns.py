@@ -27,6 +27,44 @@ WORK_VALUES = 8  # this many are one unit of a ``WorkBudget``
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder(Properties).decode
+unpack_payloads = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+class StoredPayloads(Sequence[bytes]):
+    """The payloads of a batch as the archive stores them, for a client that unpacks them itself.
+
+    They are unpacked when somebody looks at one, and the stored form is then dropped.
+    """
+
+    __slots__ = ("__weakref__", "_count", "_held")
+
+    def __init__(self, data: bytes, count: int) -> None:
+        self._held: bytes | list[bytes] = data
+        self._count = count
+
+    @property
+    def data(self) -> bytes:
+        """Their msgpack array, or b"" once they are unpacked."""
+        return held if isinstance(held := self._held, bytes) else b""
+
+    def unpacked(self) -> list[bytes]:
+        """Return the payloads."""
+        if isinstance(held := self._held, bytes):
+            held = self._held = unpack_payloads(held)
+        return held
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.unpacked())
+
+    @overload
+    def __getitem__(self, at: int) -> bytes: ...
+    @overload
+    def __getitem__(self, at: slice) -> list[bytes]: ...
+    def __getitem__(self, at: int | slice) -> bytes | list[bytes]:
+        return self.unpacked()[at]
 
 
 class PackedProperties(Sequence[Properties]):

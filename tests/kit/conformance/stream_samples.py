@@ -209,6 +209,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
         unpacks_lazily=True,
         marks_nulls=True,
         needs_tombstones_from=PLACE,
+        takes_stored=True,
     ),
     frames.Subscribe(
         consumer=3,

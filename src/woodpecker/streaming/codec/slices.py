@@ -25,7 +25,13 @@ from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.log.formats.compression import NONE, Buffer, compress, decompress
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.values import Properties
-from woodpecker.streaming.message_columns import STEP_VALUES, WORK_VALUES, PackedProperties
+from woodpecker.streaming.message_columns import (
+    STEP_VALUES,
+    WORK_VALUES,
+    PackedProperties,
+    StoredPayloads,
+    unpack_payloads,
+)
 
 MAGIC = b"WPSL"
 FORMAT = 1
@@ -40,9 +46,10 @@ SHARED_PAYLOAD_BYTES = 1000
 
 if TYPE_CHECKING:
     _Row = Properties
+    _Column = Sequence[bytes]
 else:
     # The decoder leaves properties packed, and ``decode_block`` wraps them.
-    _Row = msgspec.Raw
+    _Row = _Column = msgspec.Raw
 
 
 class Entry(Struct, array_like=True, gc=False):
@@ -94,6 +101,12 @@ class Entry(Struct, array_like=True, gc=False):
         return self.tick + self.span - 1 if self.kind == PLAIN else self.tick
 
 
+class _StoredEntry(Entry):
+    """An entry whose payloads the decoder passes over."""
+
+    payloads: _Column
+
+
 class BlockInfo(Struct, frozen=True, array_like=True, gc=False):
     """One row of a slice's index. ``at`` counts from the end of the index."""
 
@@ -114,6 +127,7 @@ def _rows(column: PackedProperties) -> list[msgspec.Raw]:
 
 _encode = msgspec.msgpack.Encoder(enc_hook=_rows).encode
 _decode_block = msgspec.msgpack.Decoder(list[Entry]).decode
+_decode_stored = msgspec.msgpack.Decoder(list[_StoredEntry]).decode
 _decode_index = msgspec.msgpack.Decoder(tuple[int, list[BlockInfo]]).decode
 _PAYLOADS, _PROPERTIES = attrgetter("payloads"), attrgetter("properties")
 _NEWEST, _MESSAGES = attrgetter("newest_ms"), attrgetter("messages")
@@ -246,6 +260,12 @@ def _array_header(items: int) -> bytes:
     return b"\xdc" + items.to_bytes(2) if items < 1 << 16 else b"\xdd" + items.to_bytes(4)
 
 
+def _read_array_header(view: memoryview) -> tuple[int, int]:
+    """Return the number of an array's items, and the size of its header."""
+    head_bytes = {_ARRAY_16: 3, _ARRAY_32: 5}.get(view[0], 1)
+    return int.from_bytes(view[1:head_bytes]) if head_bytes > 1 else view[0] & 0x0F, head_bytes
+
+
 @lru_cache(maxsize=4096)
 def _bytes_header(size_bytes: int) -> bytes:
     if size_bytes < 1 << 8:
@@ -298,8 +318,8 @@ class BlockCopier:
         if block.compression != NONE:
             data = decompress(block.compression, data, block.raw_bytes, where=where)
         view = memoryview(data)
-        head_bytes = {_ARRAY_16: 3, _ARRAY_32: 5}.get(view[0], 1)
-        self._entries += int.from_bytes(view[1:head_bytes]) if head_bytes > 1 else view[0] & 0x0F
+        entries, head_bytes = _read_array_header(view)
+        self._entries += entries
         self._items.append(view[head_bytes:])
         self._small.append(block)
         self._small_bytes += block.raw_bytes
@@ -402,21 +422,41 @@ def decode_block(data: Buffer, block: BlockInfo, *, where: str = "slice") -> lis
     return entries
 
 
-def decoding_block(data: Buffer, block: BlockInfo, where: str) -> Generator[int, None, list[Entry]]:
-    """Do the same as ``decode_block``, and yield the work of each step if it has many properties."""
-    entries = _parse_block(data, block, where)
+def decoding_block(
+    data: Buffer, block: BlockInfo, where: str, stored_max_bytes: int = 0
+) -> Generator[int, None, list[Entry]]:
+    """Do the same as ``decode_block``, and yield the work of each step if it has many properties.
+
+    Args:
+        stored_max_bytes: the payloads of a batch up to this size become ``StoredPayloads``.
+    """
+    entries = _parse_block(data, block, where, stored_max_bytes)
     yield from _wrapping(entries)
     return entries
 
 
-def _parse_block(data: Buffer, block: BlockInfo, where: str) -> list[Entry]:
+def _parse_block(
+    data: Buffer, block: BlockInfo, where: str, stored_max_bytes: int = 0
+) -> list[Entry]:
     check_block(data, block, where=where)
     if block.compression != NONE:
         data = decompress(block.compression, data, block.raw_bytes, where=where)
     try:
-        return _decode_block(data)
+        return _keeping_stored(data, stored_max_bytes) if stored_max_bytes else _decode_block(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Corrupt(f"{where}: block of a slice: {error}", where=where) from error
+
+
+def _keeping_stored(data: Buffer, most_bytes: int) -> list[Entry]:
+    entries = _decode_stored(data)
+    for entry in entries:
+        view = memoryview(cast("bytes", entry.payloads))
+        if entry.kind != KAFKA and entry.messages > 1 and len(view) <= most_bytes:
+            # A view would keep the whole response of the store in memory, outside of the budget.
+            entry.payloads = StoredPayloads(bytes(view), _read_array_header(view)[0])
+        else:
+            entry.payloads = unpack_payloads(view)
+    return cast("list[Entry]", entries)
 
 
 def _wrapping(entries: list[Entry]) -> Iterator[int]:

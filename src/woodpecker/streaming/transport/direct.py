@@ -37,6 +37,24 @@ Take = Callable[[memoryview], bool]
 """Handles a frame without waiting, or returns False to leave it to the reading task."""
 
 
+class Pieces:
+    """The bytes of a frame, which a direct connection sends without joining them."""
+
+    __slots__ = ("_size_bytes", "parts")
+
+    def __init__(self, *parts: bytes) -> None:
+        self.parts, self._size_bytes = parts, sum(map(len, parts))
+
+    def __len__(self) -> int:
+        return self._size_bytes
+
+    def __bytes__(self) -> bytes:
+        return b"".join(self.parts)
+
+
+Encoded = bytes | Pieces
+
+
 class Direct(asyncio.BufferedProtocol):
     """One task may read while another writes. Both get a ConnectionError if the connection is lost.
 
@@ -103,7 +121,7 @@ class Direct(asyncio.BufferedProtocol):
         self._buffer[: len(held)] = held
         self._start, self._end = 0, len(held)
 
-    async def write(self, frame: bytes, *, has_more: bool = False) -> None:
+    async def write(self, frame: Encoded, *, has_more: bool = False) -> None:
         """Send a frame as soon as the network has accepted the earlier ones.
 
         Args:
@@ -113,18 +131,23 @@ class Direct(asyncio.BufferedProtocol):
         self._prompt_bytes = 0
         self._write(self._open(), frame, has_more=has_more)
 
-    def _write(self, transport: asyncio.Transport, frame: bytes, *, has_more: bool = False) -> None:
+    def _write(
+        self, transport: asyncio.Transport, frame: Encoded, *, has_more: bool = False
+    ) -> None:
         head, self._unsent = self._unsent + _LENGTH.pack(len(frame)), b""
-        if len(frame) > JOINED_BYTES and not isinstance(transport, asyncio.Transport):
-            # Unlike asyncio, uvloop sends both with one system call and without a copy.
-            transport.writelines((head, memoryview(frame)))
-        elif len(frame) > JOINED_BYTES:
-            transport.write(head)
-            transport.write(memoryview(frame))
+        if len(frame) > JOINED_BYTES:
+            parts = frame.parts if isinstance(frame, Pieces) else (frame,)
+            views = [memoryview(part) for part in (head, *parts)]
+            if not isinstance(transport, asyncio.Transport):
+                # Unlike asyncio, uvloop sends all with one system call and without a copy.
+                transport.writelines(views)
+            else:
+                for view in views:
+                    transport.write(view)
         elif has_more and len(head) + len(frame) <= HELD_BYTES:
-            self._unsent = head + frame
+            self._unsent = head + bytes(frame)
         else:
-            transport.write(head + frame)
+            transport.write(head + bytes(frame))
 
     async def drain(self) -> None:
         """Wait until the network has accepted nearly all frames, or the connection is lost."""
@@ -134,7 +157,7 @@ class Direct(asyncio.BufferedProtocol):
         """Return how much the peer has yet to receive."""
         return 0 if self._transport is None else unsent_bytes(self._transport)
 
-    def write_soon(self, frame: bytes) -> bool:
+    def write_soon(self, frame: Encoded) -> bool:
         """Send a frame without waiting, or return False.
 
         A small one goes with the others of this turn of the event loop.
@@ -144,10 +167,10 @@ class Direct(asyncio.BufferedProtocol):
             return self._may_write and self._write_large(frame)
         if not unsent:
             self._loop.call_soon(self._flush)
-        self._unsent = unsent + _LENGTH.pack(size_bytes) + frame
+        self._unsent = unsent + _LENGTH.pack(size_bytes) + bytes(frame)
         return True
 
-    def _write_large(self, frame: bytes) -> bool:
+    def _write_large(self, frame: Encoded) -> bool:
         most_bytes = min(self.prompt_max_bytes, PROMPT_BYTES - self._prompt_bytes)
         transport = self._transport
         if not JOINED_BYTES < len(frame) <= most_bytes or not transport or transport.is_closing():

@@ -145,7 +145,7 @@ def _count(data: bytes, at: int, end: int, inner: Inner, left: int) -> Generator
     return left
 
 
-def read_varint(data: bytes, at: int) -> tuple[int, int]:
+def read_varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
     """Return a varint and the offset after it. Raises: IndexError: it is truncated. Refused."""
     value = 0
     for shift in range(0, 70, 7):

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
@@ -424,14 +424,14 @@ class GrpcStream:
         self.address = address
         self.token = ""
         self._identity, self._tokens = dialer.identity, dialer.tokens
-        down, parse = method.down, cast("Any", method.down.message.FromString)
+        down = method.down
         # A member that forwards a client's frames must serve others meanwhile.
         in_steps = ON_BEHALF.get() is not None
         self._pipes = FramePipes(
             what,
             method.up.encode_or_steps if in_steps else method.up.encode,
-            lambda data: down.decode(parse(data)),
-            (lambda data: down.decoding(parse(data))) if in_steps else None,
+            lambda data: down.decode(*down.parse(data)),
+            (lambda data: down.decoding(*down.parse(data))) if in_steps else None,
             reads_bursts=not in_steps,
         )
         self._out, self._into = self._pipes.out, self._pipes.into

@@ -11,7 +11,6 @@ from __future__ import annotations
 import dataclasses
 from collections import deque
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import MISSING
 from enum import StrEnum
 from functools import cached_property
@@ -23,7 +22,7 @@ from typing import Any
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
-from msgspec import Struct, structs
+from msgspec import DecodeError, Struct, structs
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.work_budget import TURN_WORK
@@ -36,10 +35,12 @@ from woodpecker.streaming.core.values import EndForm, StartForm
 from woodpecker.streaming.message_columns import (
     MESSAGE_VALUES,
     STEP_VALUES,
+    StoredPayloads,
     joined_columns,
     pair_counts,
     parts_of,
     steps_of,
+    unpack_payloads,
     values_of,
 )
 from woodpecker.streaming.message_columns import (
@@ -60,7 +61,9 @@ from woodpecker.streaming.requests import queues as queue_requests
 from woodpecker.streaming.requests import replicas as replica_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
-from woodpecker.streaming.transport.grpc_bounds import Parser, most_values, read_varint
+from woodpecker.streaming.transport.direct import Encoded, Pieces
+from woodpecker.streaming.transport.grpc_bounds import Parser, most_values
+from woodpecker.streaming.transport.grpc_wire import head_of, pieces_of, split_off, varints
 from woodpecker.streaming.transport.services import StreamKind
 from woodpecker.streaming.v1 import (
     assignment_pb2,
@@ -102,76 +105,8 @@ JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
 # No message has this many properties, not even one with the most headers that Kafka's port takes.
 UNMATCHED_PROPERTIES = 25_000
 STEP_BYTES = 4 << 20  # a larger payload is copied into its frame in steps
-RUN_FROM_COUNT = 32
-_FIRST_BYTES = [bytes((128 | low,)) for low in range(128)]
 _COPY = itemgetter(slice(None))
 _run = deque[Any](maxlen=0).extend  # exhausts an iterator
-
-TAG_BITS = 3
-LENGTH_DELIMITED = 2  # wire type
-PAYLOADS = 1  # number of the field in ``Messages``
-CONSUMER = 1  # number of the field in ``Data``
-
-
-def varint(value: int) -> bytes:
-    """Encode a number as a protobuf varint."""
-    found = bytearray()
-    while value > 127:  # seven bits a byte
-        found.append(value & 127 | 128)
-        value >>= 7
-    found.append(value)
-    return bytes(found)
-
-
-def varints(numbers: range) -> bytes:
-    """Encode many consecutive numbers, or return b"" where that is not worth it or not possible.
-
-    Runs of 128 differ only in their first bytes. Giving protobuf the numbers takes ten times as long.
-    """
-    first, end = numbers.start, numbers.stop
-    if numbers.step != 1 or not 128 <= first <= end - RUN_FROM_COUNT or end > 1 << 63:
-        return b""
-    runs: list[bytes] = []
-    for high in range(first >> 7, ((end - 1) >> 7) + 1):
-        rest, base = varint(high), high << 7
-        runs += rest.join(_FIRST_BYTES[max(0, first - base) : end - base]), rest
-    return b"".join(runs)
-
-
-def head_of(number: int, size_bytes: int) -> bytes:
-    """Return the tag and length that precede a message, bytes or string field."""
-    return varint(number << TAG_BITS | LENGTH_DELIMITED) + varint(size_bytes)
-
-
-def pieces_of(path: Sequence[tuple[int, bytes]], payloads: Sequence[bytes]) -> list[bytes]:
-    """Encode a message that has ``payloads`` in its innermost message, as pieces to be joined.
-
-    Protobuf's own encoder copies a repeated field each time its buffer grows, which takes many
-    times as long for 4 MiB.
-
-    Args:
-        path: for each level from the outside in, the field's number and the encoded other fields of
-            its message.
-    """
-    sizes = list(map(len, payloads))
-    heads = {size: head_of(PAYLOADS, size) for size in set(sizes)}
-    parts = [b""] * (2 * len(sizes))
-    parts[::2] = fronts = list(map(heads.__getitem__, sizes))
-    parts[1::2] = payloads
-    size_bytes = sum(sizes) + len(b"".join(fronts))
-    for number, others in reversed(path):
-        size_bytes += len(others)
-        before = head_of(number, size_bytes) + others
-        size_bytes += len(before) - len(others)
-        parts.insert(0, before)
-    return parts
-
-
-def with_consumer(data: bytes, consumer: int) -> bytes:
-    """Return an encoded ``Data`` frame for another consumer. In protobuf, a field's last value wins."""
-    begin = next(at for at in range(1, len(data)) if data[at] < 128) + 1
-    own = varint(CONSUMER << TAG_BITS) + varint(consumer % (1 << 64))
-    return b"".join((data[:1], varint(len(data) - begin + len(own)), memoryview(data)[begin:], own))
 
 
 def _named() -> dict[str, type[Any]]:
@@ -450,32 +385,39 @@ def _put_messages(message: Any, value: frames.Messages) -> None:
         message.property_values.extend([pair[1] for pair in pairs])
 
 
+def _needs_steps(value: frames.Messages) -> bool:
+    return bool(value.properties or value.types) and values_of(value) > STEP_VALUES
+
+
 def _without_payloads(value: frames.Messages) -> bytes:
     message = values_pb2.Messages()
     _put_messages(message, structs.replace(value, payloads=()))
     return message.SerializeToString()
 
 
-def _get_messages(message: Any) -> frames.Messages:
-    count = len(message.payloads)
-    if count == 1 and len(message.ListFields()) == 1:
-        return frames.Messages(payloads=(message.payloads[0],))
-    counts = _checked_counts(message)
+def _get_messages(message: Any, stored: Sequence[bytes] = ()) -> frames.Messages:
+    payloads = stored or message.payloads
+    count = len(payloads)
+    if count == 1 and not stored and len(message.ListFields()) == 1:
+        return frames.Messages(payloads=(payloads[0],))
+    counts = _checked_counts(message, count)
     return frames.Messages(
-        payloads=tuple(message.payloads[:]),
+        payloads=tuple(payloads[:]),
         keys=tuple(message.keys[:]),
         properties=_properties(message, counts, 0) if counts else (),
         types=tuple(message.types[:]),
     )
 
 
-def _getting_messages(message: Any) -> Generator[int, None, frames.Messages]:
+def _getting_messages(
+    message: Any, payloads: Sequence[bytes]
+) -> Generator[int, None, frames.Messages]:
     """Do the same as ``_get_messages`` in steps, and pack the properties."""
-    counts, parts, first = _checked_counts(message), [], 0
-    for begin, end, work in steps_of(len(message.payloads), counts):
+    counts, parts, first = _checked_counts(message, len(payloads)), [], 0
+    for begin, end, work in steps_of(len(payloads), counts):
         yield work
         part = frames.Messages(
-            payloads=message.payloads[begin:end],
+            payloads=payloads[begin:end],
             keys=message.keys[begin:end],
             properties=packed_properties(_properties(message, counts[begin:end], first)) or (),
             types=message.types[begin:end],
@@ -488,6 +430,19 @@ def _getting_messages(message: Any) -> Generator[int, None, frames.Messages]:
 def _with_messages(frame: Any, messages: frames.Messages) -> Any:
     replace = structs.replace if isinstance(frame, Struct) else dataclasses.replace
     return replace(frame, messages=messages)
+
+
+def _shortened(column: Sequence[int]) -> Sequence[int]:
+    return (column[0],) if type(column) is range and column.step == 1 else column
+
+
+def _with_stored(frame: frames.Data, messages: frames.Messages) -> frames.Data:
+    """Complete a frame that came with ``stored_payloads``."""
+    seqs, ticks = (
+        range(column[0], column[0] + len(messages)) if len(column) == 1 else column
+        for column in (frame.seqs, frame.ticks)
+    )
+    return dataclasses.replace(frame, seqs=seqs, ticks=ticks, messages=messages)
 
 
 def _shortening_filter(properties: Any) -> Generator[int, None, None]:
@@ -505,9 +460,9 @@ def _shortening_filter(properties: Any) -> Generator[int, None, None]:
         properties.add(name=name, value=value)
 
 
-def _checked_counts(message: Any) -> list[int]:
+def _checked_counts(message: Any, count: int) -> list[int]:
     """Return the number of each message's properties. Raises: Refused: the columns do not agree."""
-    count, total = len(message.payloads), len(message.property_names)
+    total = len(message.property_names)
     for name in ("keys", "types", "property_counts"):
         if len(getattr(message, name)) not in {0, count}:
             raise invalid(f"Messages: {name} is neither empty nor as long as payloads ({count})")
@@ -535,6 +490,8 @@ class FrameCodec:
         # properties, which become objects only if each has its payload.
         self._parse = Parser(self.message, 2 if wrapper.name == "ProduceUp" else 1)
         self._name = wrapper.name
+        self._stored_number = _number_of(wrapper, "stored_payloads")
+        self._stored_tag = self._stored_number and head_of(self._stored_number, 0)[:1]
         self._puts: dict[type[Any], tuple[str, Put, bool]] = {}
         self._numbers: dict[str, int] = {}
         self._gets: dict[str, Get] = {}
@@ -561,11 +518,22 @@ class FrameCodec:
         """Do the same as ``encode``, or return the steps that do so if that would take long."""
         if self._puts[type(frame)][2]:
             own = frame.messages
-            if (own.properties or own.types) and values_of(own) > STEP_VALUES:
+            if _needs_steps(own):
                 return self._encoding(frame)
             if len(own.payloads) == 1 and len(own.payloads[0]) > STEP_BYTES:
                 return self._copying(frame)
         return self.encode(frame)
+
+    def encode_stored(
+        self, frame: frames.Data, payloads: StoredPayloads
+    ) -> Encoded | Generator[int, None, bytes]:
+        """Do the same as ``encode_or_steps``, but pass the frame's payloads on without a copy."""
+        if not (stored := payloads.data) or _needs_steps(frame.messages):
+            return self.encode_or_steps(frame)
+        seqs, ticks = _shortened(frame.seqs), _shortened(frame.ticks)
+        messages = structs.replace(frame.messages, payloads=())
+        rest = dataclasses.replace(frame, seqs=seqs, ticks=ticks, messages=messages)
+        return Pieces(head_of(self._stored_number, len(stored)), stored, self.encode(rest))
 
     def _encoding(self, frame: Any) -> Generator[int, None, bytes]:
         # In protobuf, a repeated field continues wherever it occurs again.
@@ -594,11 +562,25 @@ class FrameCodec:
         path = ((self._numbers[name], inner.SerializeToString()), (number, columns))
         return pieces_of(path, frame.messages.payloads)
 
+    def parse(self, data: bytes | memoryview) -> tuple[Any, Sequence[bytes]]:
+        """Return the message in a server's bytes, and its ``stored_payloads``.
+
+        Protobuf would copy those twice more. Raises: Refused(INVALID); protobuf's DecodeError.
+        """
+        parse: Any = self.message.FromString
+        if data[:1] != self._stored_tag:
+            return parse(data), ()
+        stored, rest = split_off(self._stored_number, data)
+        try:
+            return parse(rest), unpack_payloads(stored)
+        except DecodeError as error:
+            raise invalid(f"{self._name}: stored_payloads: {error}") from None
+
     def reading(self, data: bytes | memoryview) -> Generator[int, None, Any]:
         """Do the same as ``read``, and yield the work of each step."""
         return (yield from self.decoding((yield from self._parse.in_steps(data))))
 
-    def decoding(self, message: Any) -> Generator[int, None, Any]:
+    def decoding(self, message: Any, stored: Sequence[bytes] = ()) -> Generator[int, None, Any]:
         """Do the same as ``decode``, and yield the work of each step."""
         name = message.WhichOneof("frame")
         if name == "subscribe":
@@ -606,21 +588,26 @@ class FrameCodec:
         if name is None or not hasattr(inner := getattr(message, name), "messages"):
             return self.decode(message)
         columns = inner.messages
-        if MESSAGE_VALUES * len(columns.payloads) + len(columns.property_names) <= STEP_VALUES:
-            return self.decode(message)
-        messages = yield from _getting_messages(columns)
+        payloads = stored or columns.payloads
+        if MESSAGE_VALUES * len(payloads) + len(columns.property_names) <= STEP_VALUES:
+            return self.decode(message, stored)
+        messages = yield from _getting_messages(columns, payloads)
         columns.Clear()
-        return _with_messages(self.decode(message), messages)
+        return (_with_stored if stored else _with_messages)(self.decode(message), messages)
 
     def read(self, data: bytes | memoryview) -> Any:
         """Do the same as ``decode`` for the bytes of a client that is not trusted."""
         return self.decode(self._parse(data))
 
-    def decode(self, message: Any) -> Any:
+    def decode(self, message: Any, stored: Sequence[bytes] = ()) -> Any:
         """Return the frame, or None if its kind is unknown and may be ignored.
 
         Raises: Refused(INVALID): it is invalid, or its kind is unknown but required.
         """
+        if stored:
+            messages = _get_messages(message.data.messages, stored)
+            message.data.messages.Clear()
+            return _with_stored(self.decode(message), messages)
         name = message.WhichOneof("frame")
         if name is not None:
             return self._gets[name](getattr(message, name))
@@ -693,23 +680,20 @@ class _PartMethod(UnaryMethod):
         super().__init__(path, request, reply)
         self.parse_reply = bytes
         self._parse_rest = Parser(self.reply_message)
-        self._numbers = [
-            message.fields_by_name["data"].number if "data" in message.fields_by_name else 0
-            for message in (request, reply)
-        ]
+        self._numbers = [_number_of(message, "data") for message in (request, reply)]
 
     def encode_request(self, request: Request[Any]) -> bytes:
         return _with_data_first(self._numbers[0], request, super().encode_request)
 
     def read_request(self, data: bytes) -> Request[Any]:
-        first, rest = _split_off(self._numbers[0], data)
+        first, rest = split_off(self._numbers[0], data)
         return _with_data(self.decode_request(self.parse_request(rest)), first)  # type: ignore[no-any-return]  # the same class
 
     def encode_reply(self, reply: Any) -> bytes:
         return _with_data_first(self._numbers[1], reply, super().encode_reply)
 
     def decode_reply(self, message: Any) -> Any:
-        first, rest = _split_off(self._numbers[1], message)
+        first, rest = split_off(self._numbers[1], message)
         return _with_data(super().decode_reply(self._parse_rest(rest)), first)
 
 
@@ -720,15 +704,8 @@ def _with_data_first(number: int, value: Any, encode: Callable[[Any], bytes]) ->
     return b"".join((head_of(number, len(value.data)), value.data, rest))
 
 
-def _split_off(number: int, data: bytes) -> tuple[memoryview, memoryview]:
-    """Return the contents of a field that comes first, if it does, and the other fields."""
-    view = memoryview(data)
-    if number and data.startswith(varint(number << TAG_BITS | LENGTH_DELIMITED)):
-        with suppress(IndexError):
-            size_bytes, start = read_varint(data, 1)
-            if (end := start + size_bytes) <= len(data):
-                return view[start:end], view[end:]
-    return view[:0], view
+def _number_of(message: Descriptor, field: str) -> int:
+    return message.fields_by_name[field].number if field in message.fields_by_name else 0
 
 
 def _with_data(value: Any, first: memoryview) -> Any:

@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.memory import SMALL_BYTES as UNRESERVED_BYTES
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.transport.direct import Direct
+from woodpecker.streaming.transport.direct import Direct, Encoded
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.pipe import Pipe
 from woodpecker.streaming.transport.services import ended
@@ -47,7 +47,7 @@ class FramePipes:
     def __init__(
         self,
         what: str,
-        encode: Callable[[Any], bytes | Generator[int, None, bytes]],
+        encode: Callable[[Any], Encoded | Generator[int, None, bytes]],
         decode: Callable[[Any], Any],
         decoding: Callable[[Any], Generator[int, None, Any]] | None = None,
         budgets: tuple[WorkBudget, WorkBudget] | None = None,
@@ -76,7 +76,7 @@ class FramePipes:
             self._burst_bytes = 0
 
     def _squeeze(self, frame: Any) -> bool:
-        if not isinstance(data := self._encoded(frame), bytes):
+        if not isinstance(data := self._encoded(frame), Encoded):
             return False
         self._burst_bytes += len(data)
         return self._burst_bytes <= BURST_BYTES and self.out.squeeze(data)
@@ -99,11 +99,9 @@ class FramePipes:
             handle = None if direct is None else partial(self._write_soon, direct)
             if (frame := await self.out.take(handle)) is None:
                 return
-            frame = frame if type(frame) is bytes else self._encode(frame)
+            frame = frame if isinstance(frame, Encoded) else self._encode(frame)
             self._is_writing = True
-            data: bytes = (
-                frame if isinstance(frame, bytes) else await self._encoding_work.run(frame)
-            )
+            data = frame if isinstance(frame, Encoded) else await self._encoding_work.run(frame)
             self._is_bursting = direct is not None and len(data) <= UNRESERVED_BYTES
             await route.write(data, has_more=self.out.has_frames)
             # An idle stream must not keep its last frame, which may be large.
@@ -113,9 +111,9 @@ class FramePipes:
 
     def _write_soon(self, direct: Direct, frame: Any) -> bool:
         data = self._encoded(frame)
-        return isinstance(data, bytes) and (direct.write_soon(data) or self.out.offer(data))
+        return isinstance(data, Encoded) and (direct.write_soon(data) or self.out.offer(data))
 
-    def _encoded(self, frame: Any) -> bytes | Generator[int, None, bytes] | None:
+    def _encoded(self, frame: Any) -> Encoded | Generator[int, None, bytes] | None:
         try:
             return self._encode(frame)
         except (TypeError, ValueError):

@@ -25,7 +25,7 @@ import grpc.aio
 
 from woodpecker.streaming.core.memory import SMALL_BYTES
 from woodpecker.streaming.ports import FrameMemory
-from woodpecker.streaming.transport.direct import Direct, Take
+from woodpecker.streaming.transport.direct import Direct, Encoded, Take
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 
 HEADER = "wp-direct"
@@ -111,7 +111,7 @@ class GrpcRoute:
             memory.release()
         return data
 
-    async def write(self, frame: bytes, *, has_more: bool = False) -> None:
+    async def write(self, frame: Encoded, *, has_more: bool = False) -> None:
         """Send a frame. See ``Direct.write`` for ``has_more``. Raises: ValueError: it is too large."""
         if self._writes is None and self._direct is not None and self._may_leave:
             await self._call.write(LEAVING)
@@ -119,7 +119,7 @@ class GrpcRoute:
         if self._writes is None:
             if self._is_client and SMALL_BYTES < len(frame) <= self._settings.max_frame_bytes:
                 await self._call.write(COMING + len(frame).to_bytes(4, "little"))
-            await self._call.write(self._counted(frame))
+            await self._call.write(self._counted(bytes(frame)))
         elif len(frame) > self._settings.max_frame_bytes:
             raise ValueError(f"{len(frame)} bytes are more than {self._settings.max_frame_bytes}")
         else:

@@ -7,7 +7,10 @@ from collections.abc import Generator
 from dataclasses import replace
 
 from woodpecker.streaming.frames import Data
-from woodpecker.streaming.transport.grpc_frames import FrameCodec, with_consumer
+from woodpecker.streaming.message_columns import StoredPayloads
+from woodpecker.streaming.transport.direct import Encoded
+from woodpecker.streaming.transport.grpc_frames import FrameCodec
+from woodpecker.streaming.transport.grpc_wire import with_consumer
 
 # A smaller frame is quickly encoded again, and a larger one is too much to keep outside the budget.
 LEAST_BYTES, MOST_BYTES = 16 << 10, 4 << 20
@@ -54,8 +57,11 @@ class SharedData:
         self._last: _Encoding | None = None
         self._timer: asyncio.TimerHandle | None = None
 
-    def encode(self, frame: object) -> bytes | Generator[int, None, bytes]:
+    def encode(self, frame: object) -> Encoded | Generator[int, None, bytes]:
         """Do the same as ``FrameCodec.encode_or_steps``."""
+        if type(frame) is Data and type(frame.messages.payloads) is StoredPayloads:
+            # It comes from the archive, so no other consumer gets the same frame.
+            return self._codec.encode_stored(frame, frame.messages.payloads)
         if type(frame) is not Data or not LEAST_BYTES <= frame.cost_bytes <= MOST_BYTES:
             return self._codec.encode_or_steps(frame)
         if self._last is None or not self._last.fits(frame):

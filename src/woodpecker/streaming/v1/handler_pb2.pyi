@@ -298,7 +298,7 @@ class ConsumeUp(_message.Message):
     def __init__(self, consume_hello: _Optional[_Union[ConsumeHello, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., ask_progress: _Optional[_Union[AskProgress, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class ConsumeDown(_message.Message):
-    __slots__ = ("consume_ready", "started", "data", "progress", "consumer_ended", "consumer_refused", "moved", "close", "closed", "grown", "required")
+    __slots__ = ("consume_ready", "started", "data", "progress", "consumer_ended", "consumer_refused", "moved", "close", "closed", "grown", "stored_payloads", "required")
     CONSUME_READY_FIELD_NUMBER: _ClassVar[int]
     STARTED_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -309,6 +309,7 @@ class ConsumeDown(_message.Message):
     CLOSE_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
     GROWN_FIELD_NUMBER: _ClassVar[int]
+    STORED_PAYLOADS_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_FIELD_NUMBER: _ClassVar[int]
     consume_ready: ConsumeReady
     started: Started
@@ -320,8 +321,9 @@ class ConsumeDown(_message.Message):
     close: _values_pb2.Close
     closed: Closed
     grown: Grown
+    stored_payloads: bytes
     required: bool
-    def __init__(self, consume_ready: _Optional[_Union[ConsumeReady, _Mapping]] = ..., started: _Optional[_Union[Started, _Mapping]] = ..., data: _Optional[_Union[Data, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., consumer_ended: _Optional[_Union[ConsumerEnded, _Mapping]] = ..., consumer_refused: _Optional[_Union[ConsumerRefused, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., grown: _Optional[_Union[Grown, _Mapping]] = ..., required: bool = ...) -> None: ...
+    def __init__(self, consume_ready: _Optional[_Union[ConsumeReady, _Mapping]] = ..., started: _Optional[_Union[Started, _Mapping]] = ..., data: _Optional[_Union[Data, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., consumer_ended: _Optional[_Union[ConsumerEnded, _Mapping]] = ..., consumer_refused: _Optional[_Union[ConsumerRefused, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., grown: _Optional[_Union[Grown, _Mapping]] = ..., stored_payloads: _Optional[bytes] = ..., required: bool = ...) -> None: ...
 
 class ConsumeHello(_message.Message):
     __slots__ = ("pchannel", "term", "incarnation", "client", "splits", "instance")
@@ -348,7 +350,7 @@ class ConsumeReady(_message.Message):
     def __init__(self, term: _Optional[int] = ..., checks_origins: bool = ...) -> None: ...
 
 class Subscribe(_message.Message):
-    __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls", "joins", "needs_tombstones_from")
+    __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls", "joins", "needs_tombstones_from", "takes_stored")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -361,6 +363,7 @@ class Subscribe(_message.Message):
     MARKS_NULLS_FIELD_NUMBER: _ClassVar[int]
     JOINS_FIELD_NUMBER: _ClassVar[int]
     NEEDS_TOMBSTONES_FROM_FIELD_NUMBER: _ClassVar[int]
+    TAKES_STORED_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     vcid: int
     start: _values_pb2.Start
@@ -373,7 +376,8 @@ class Subscribe(_message.Message):
     marks_nulls: bool
     joins: bool
     needs_tombstones_from: _values_pb2.Position
-    def __init__(self, consumer: _Optional[int] = ..., vcid: _Optional[int] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., stop: _Optional[_Union[_values_pb2.Stop, _Mapping]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., credit_bytes: _Optional[int] = ..., ticks: bool = ..., unpacks: bool = ..., unpacks_lazily: bool = ..., marks_nulls: bool = ..., joins: bool = ..., needs_tombstones_from: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
+    takes_stored: bool
+    def __init__(self, consumer: _Optional[int] = ..., vcid: _Optional[int] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., stop: _Optional[_Union[_values_pb2.Stop, _Mapping]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., credit_bytes: _Optional[int] = ..., ticks: bool = ..., unpacks: bool = ..., unpacks_lazily: bool = ..., marks_nulls: bool = ..., joins: bool = ..., needs_tombstones_from: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., takes_stored: bool = ...) -> None: ...
 
 class Unsubscribe(_message.Message):
     __slots__ = ("consumer",)

@@ -135,6 +135,8 @@ async def every_view(cluster, member, partition, stop):
             {"stop": Stop(form=EndForm.TICK, value=tick)},
         ]
     views = [whole] + [await natively(cluster, member, **{"stop": stop} | one) for one in asked]
+    stored = {"stop": stop, "takes_stored": True, "joins": True}
+    assert [await natively(cluster, member, **stored | one) for one in [{}, *asked]] == views
     views += [await fetched(partition, offset, 1 + 200 * offset) for offset in range(len(whole))]
     times = {record[3] + more for record in await fetched(partition, 0) for more in (0, 1)}
     views += [await partition.find_time(time_ms) for time_ms in sorted(times)]

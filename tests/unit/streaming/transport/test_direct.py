@@ -6,6 +6,7 @@ import random
 from contextlib import asynccontextmanager, suppress
 
 import pytest
+from msgspec import msgpack
 from tests.kit.conformance.stream_samples import REFUSAL
 from tests.kit.conformance.stream_transport import Service, refused
 from tests.kit.servers.certificates import make_certificates
@@ -16,6 +17,7 @@ from woodpecker.base.security.credentials import Access
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.message_columns import StoredPayloads
 from woodpecker.streaming.transport import direct, direct_port, grpc_route
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_route import HEADER
@@ -90,6 +92,27 @@ def test_frames_keep_their_order_across_the_move_and_the_refusal_comes_last(tmp_
             await stream.send(frames.Close())
             assert isinstance(await stream.receive(), frames.Data)
             assert (await refused(stream.receive())).refusal == REFUSAL
+
+    run(main())
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    "run",
+    [asyncio.run, pytest.param(on_uvloop, marks=pytest.mark.integration)],
+    ids=["asyncio", "uvloop"],
+)
+def test_stored_payloads_arrive_on_either_route(run):
+    async def send_stored(stream):
+        while isinstance(frame := await stream.receive(), frames.Credit):
+            stored = StoredPayloads(msgpack.encode([payload_of(frame.size_bytes)]), 1)
+            messages = frames.Messages(payloads=stored)
+            await stream.send(frames.Data(consumer=1, seqs=[0], ticks=[0], messages=messages))
+
+    async def main():
+        async with opened(work=send_stored) as (_, _, stream):
+            await until_direct(stream)
+            await exchange(stream, 1, 5_000, 6 << 20, 2, 70_000, 300_000, 0)
 
     run(main())
 

@@ -4,10 +4,13 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from msgspec import msgpack, structs
 from tests.unit.streaming.node.test_dense_native import columns
 
 from woodpecker.streaming import frames
+from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.steps import at_once
+from woodpecker.streaming.message_columns import StoredPayloads
 from woodpecker.streaming.transport import grpc_bounds, shared_data
 from woodpecker.streaming.transport.grpc_frames import STREAMS
 from woodpecker.streaming.transport.services import StreamKind
@@ -84,3 +87,46 @@ def test_the_values_of_a_merged_batch_are_not_counted(monkeypatch):
     codec, messages = STREAMS[StreamKind.PRODUCE].up, a_frame(1_024, 4_096).messages
     data = codec.encode(frames.Batch(session=1, sequence=2, vcid=3, messages=messages))
     assert list(at_once(codec.reading(data)).messages.payloads) == messages.payloads
+
+
+def as_stored(frame, data=None):
+    payloads = frame.messages.payloads
+    stored = StoredPayloads(data or msgpack.encode(payloads), len(payloads))
+    return replace(frame, messages=structs.replace(frame.messages, payloads=stored))
+
+
+def listed(frame):
+    own = frame.messages
+    lists = frame.seqs, frame.ticks, own.payloads, own.keys, own.properties, own.types
+    return replace(frame, seqs=(), ticks=(), messages=None), [*map(list, lists)]
+
+
+@pytest.mark.parametrize("count", [2, 256, 3_000])
+@pytest.mark.parametrize("has_keys", [False, True])
+def test_stored_payloads_are_passed_on_without_a_copy(count, has_keys):
+    frame = a_frame(count, 100, keys=[b"%d" % at for at in range(count * has_keys)])
+    if has_keys:
+        frame = replace(frame, seqs=[9] * count, indexes=tuple(range(count)))
+    stored = as_stored(frame)
+    encoded = shared_data.SharedData(CODEC).encode(stored)
+    assert encoded.parts[1] is stored.messages.payloads.data
+    data = memoryview(bytes(encoded))
+    assert len(data) == len(encoded)
+    assert CODEC.message.FromString(data).stored_payloads == encoded.parts[1]
+    assert listed(CODEC.decode(*CODEC.parse(data))) == listed(frame)
+    assert listed(at_once(CODEC.decoding(*CODEC.parse(data)))) == listed(frame)
+
+
+def test_stored_payloads_that_were_unpacked_or_have_many_properties_are_sent_as_usual():
+    shared, frame = shared_data.SharedData(CODEC), a_frame(3, 100)
+    assert (stored := as_stored(frame)).messages.payloads[1] == frame.messages.payloads[1]
+    assert shared.encode(stored) == CODEC.encode(frame)
+    dense = a_frame(1_000, 1, **columns(1_000))
+    assert CODEC.read(at_once(shared.encode(as_stored(dense)))) == as_received(dense)
+
+
+@pytest.mark.parametrize("data", [b"\x92\xc4\x01a", b"\x92\x01\x02", b"\x91\xc4\x01a"])
+def test_malformed_stored_payloads_are_refused(data):
+    frame = as_stored(a_frame(2, 1, keys=[b"k", b"l"]), data)
+    with pytest.raises(Refused):
+        CODEC.decode(*CODEC.parse(bytes(shared_data.SharedData(CODEC).encode(frame))))

@@ -153,6 +153,7 @@ class Consumer:
             marks_nulls=asked.frames,
             joins=True,
             needs_tombstones_from=asked.needs_tombstones_from,
+            takes_stored=True,
         )
 
     def on_started(self, frame: Started) -> None:

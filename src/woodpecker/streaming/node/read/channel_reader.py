@@ -136,12 +136,12 @@ class ChannelReader:
         return self._batches_in(await self._run_at(self.assembly.next_seq))
 
     async def from_slices(
-        self, admit: Callable[[int], bool], until: Wanted | None
+        self, admit: Callable[[int], bool], until: Wanted | None, stored_max_bytes: int
     ) -> Sequence[Entry]:
         """Read the next block of the archive. Call ``take`` for each of its entries.
 
         There are none if ``admit`` has refused the size of a large block. Nothing is read ahead
-        beyond the block that reaches ``until``.
+        beyond the block that reaches ``until``. ``decoding_block`` explains ``stored_max_bytes``.
 
         Raises:
             Refused: GONE; OUT_OF_RANGE if the channel's start has passed the reader; MOVED.
@@ -149,7 +149,9 @@ class ChannelReader:
         """
         sequencer, position = self._serving.sequencer, self.assembly.next
         wanted = Wanted(seq=position.seq)
-        block = await self._serving.slices.try_block(self._vcid, wanted, admit=admit, until=until)
+        block = await self._serving.slices.try_block(
+            self._vcid, wanted, admit=admit, until=until, stored_max_bytes=stored_max_bytes
+        )
         if block is None or await self.skip_removed():
             return ()
         entries = block.entries

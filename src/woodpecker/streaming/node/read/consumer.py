@@ -39,7 +39,7 @@ from woodpecker.streaming.core.read.isolation import Visibility
 from woodpecker.streaming.core.read.start import lacks_tombstone, out_of_range
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.values import EndForm, Position, Stop
+from woodpecker.streaming.core.values import ANYTHING, EndForm, Position, Stop
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.read.channel_reader import ChannelReader
@@ -530,8 +530,18 @@ class ServedConsumer:
             return (
                 held.first_frame() if has_all or held.cost_bytes <= self._credit else (None, held)
             )
+        if self._credit < held.cost_bytes <= self._undivided_bytes:
+            return None, held
         fits, rest = held.split(self._credit)
         return held.first() if fits is None and has_all else (fits, rest)
+
+    @property
+    def _undivided_bytes(self) -> int:
+        """The cost up to which a batch waits for credit instead of being divided.
+
+        Its client still has half a window to work on, and both sides are spared a frame.
+        """
+        return self._most_credit // 2 if self._wish.takes_stored else 0
 
     def _unpack_more(self) -> OutgoingBatch | None:
         """Return the next messages of a batch, unless it ends or others must run first."""
@@ -662,7 +672,10 @@ class ServedConsumer:
     async def _send_block(self) -> None:
         """Send the next block of the archive, as credit comes in."""
         position = self._reader.assembly.next
-        entries = await self._reader.from_slices(self._has_memory, _last_before(self._stop))
+        takes_stored = self._wish.takes_stored and self._wish.where == ANYTHING
+        entries = await self._reader.from_slices(
+            self._has_memory, _last_before(self._stop), self._undivided_bytes if takes_stored else 0
+        )
         self._check_tombstones(position)
         for entry in entries:
             while not self._has_credit and not self.is_ended:
@@ -684,6 +697,7 @@ class ServedConsumer:
                     self._stop,
                     unpacks=self._unpacks,
                     marks_nulls=self._wish.marks_nulls,
+                    takes_stored=takes_stored,
                 )
             )
             self._after_taking()

@@ -32,6 +32,7 @@ from woodpecker.streaming.core.values import (
 from woodpecker.streaming.frames import Data, Messages
 from woodpecker.streaming.message_columns import (
     WORK_VALUES,
+    StoredPayloads,
     cut,
     joined_columns,
     parts_of,
@@ -220,8 +221,15 @@ def outgoing_of_entry(
     *,
     unpacks: bool = False,
     marks_nulls: bool = False,
+    takes_stored: bool = False,
 ) -> OutgoingBatch | Unpacking | None:
-    """Do the same as ``outgoing_of`` for the messages of an archive's entry from ``start`` on."""
+    """Do the same as ``outgoing_of`` for the messages of an archive's entry from ``start`` on.
+
+    Args:
+        takes_stored: the client can unpack ``StoredPayloads``.
+    """
+    if not takes_stored and type(entry.payloads) is StoredPayloads:
+        entry = structs.replace(entry, payloads=entry.payloads.unpacked())
     is_whole = (entry.seq, 0) >= (start.seq, start.index)
     is_unfiltered = is_whole and where == ANYTHING and _precedes(entry.seq, entry.tick, stop)
     # The records of a packed batch have the indexes 0, 1, ..., which is untrue after compaction.

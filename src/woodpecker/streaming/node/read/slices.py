@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import field
 from functools import partial
+from weakref import WeakValueDictionary
 
 from msgspec import Struct, structs
 
@@ -33,6 +34,7 @@ from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_index, de
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.message_columns import StoredPayloads
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.read.indexes import ROW_BYTES, IndexCache, Rows, rows_for
 from woodpecker.streaming.node.read.sharing import LARGE_BYTES, SharedLists
@@ -42,7 +44,9 @@ CHUNK_BYTES = 512 << 10
 USUAL_BLOCK_BYTES = 2 << 20  # a reader needs memory of its own for a larger block
 # A request costs as much CPU time as moving a megabyte. So a stream that keeps going asks for several
 # chunks at once, if its share of the memory holds a few such requests.
-WIDTHS, REQUESTS_IN_A_SHARE = (4, 2, 1), 4
+WIDTHS, REQUESTS_IN_A_SHARE = (8, 4, 2, 1), 4
+# A wide request takes longer, so a stream needs more of them to keep the server busy by itself.
+LONE_WIDTH = 4
 FIRST_WINDOW, WIDEST_WINDOW = 2, 32  # in requests of the stream's width
 AHEAD_CHUNKS = 64  # the most that a stream reads ahead
 REQUESTS = 96  # the most requests that one leader's readers have in flight
@@ -96,6 +100,7 @@ class _Stream:
     is_busy: bool = False
     admit: Callable[[int], bool] | None = None
     until: Wanted | None = None
+    stored_max_bytes: int = 0
     window: int = 0  # the number of requests to read ahead, if they have the full width
     planned_window: int = 0  # what it was when ``ranges`` were chosen
     read_bytes: int = 0
@@ -175,6 +180,7 @@ class Slices:
         self._loads: dict[_Range, _Load] = {}
         self._running: dict[asyncio.Task[Buffer], None] = {}
         self._large_blocks, self._large_payloads = SharedLists[Entry](), SharedLists[bytes]()
+        self._large_stored = WeakValueDictionary[tuple[Slice, int], StoredPayloads]()
         fitting = max(FEWEST_REQUESTS, budget.memory.limit_bytes // BUDGET_PER_REQUEST_BYTES)
         self._most_requests = min(REQUESTS, fitting)
         self._turns = asyncio.Semaphore(self._most_requests)
@@ -219,6 +225,7 @@ class Slices:
     async def try_block(
         self, vcid: int, wanted: Wanted, *, waits: bool = True,
         admit: Callable[[int], bool] | None = None, until: Wanted | None = None,
+        stored_max_bytes: int = 0,
     ) -> Block | None:  # fmt: skip
         """Do the same as ``block``, or return None if the caller cannot take the block now.
 
@@ -226,12 +233,14 @@ class Slices:
             waits: whether to wait for the store. Otherwise the read is only started.
             admit: is asked with the size of a large block whether there is memory for it.
             until: the first block that reaches this is the last one that the caller will read.
+            stored_max_bytes: see ``decoding_block``. Any caller may get such payloads.
         """
         self._check_open()
         stream = self._stream_for(vcid, wanted, waits=waits)
         if stream is None:
             return None
         stream.is_busy, stream.admit, stream.until = True, admit, until
+        stream.stored_max_bytes = stored_max_bytes
         try:
             return await self._search(stream, waits=waits)
         except _NotYet:
@@ -349,11 +358,15 @@ class Slices:
         of = slices[number]
         start = of.index_bytes + info.at
         data = await self._bytes(stream, slices, number, start, info.size_bytes, waits=waits)
-        steps = decoding_block(data, info, self._store.where(of))
+        steps = decoding_block(data, info, self._store.where(of), stream.stored_max_bytes)
         entries = await WorkBudget(self._scheduler, Kind.CATCH_UP).run(steps)
         if info.raw_bytes >= LARGE_BYTES:
             # A large entry ends its block. Slow readers hold its payloads longer than the block.
-            entries[-1].payloads = self._large_payloads.adopt((of, info.at), entries[-1].payloads)
+            last, key = entries[-1], (of, info.at)
+            if isinstance(last.payloads, StoredPayloads):
+                last.payloads = self._large_stored.setdefault(key, last.payloads)
+            else:
+                last.payloads = self._large_payloads.adopt(key, last.payloads)
         return entries
 
     # --- requests ---
@@ -385,7 +398,8 @@ class Slices:
     ) -> int:
         """Hold the ranges with these bytes of a slice, and return how many. Also hold the window."""
         share = self._limit_bytes // CHUNK_BYTES // max(1, len(self._reading_ahead))
-        widest = max(1, min(WIDTHS[0], share // REQUESTS_IN_A_SHARE))
+        widest = WIDTHS[0] if len(self._reading_ahead) > 1 else LONE_WIDTH
+        widest = max(1, min(widest, share // REQUESTS_IN_A_SHARE))
         # The block that is being read may lie in two ranges.
         spare_chunks: float = min(AHEAD_CHUNKS, share - 2 * widest)
         spare_window: float = stream.window
