@@ -59,7 +59,7 @@ async def run_client(name, shape, source):
     async with running(argv) as client:
         output, _ = await asyncio.wait_for(client.communicate(), CLIENT_TIMEOUT_S)
     if client.returncode:
-        raise Unavailable(f"the client {name} has failed: see the error above")
+        raise Unavailable(f"the client {name} has ended with {client.returncode}: see above")
     return json.loads(output)
 
 

@@ -5,6 +5,7 @@ Each prints the bytes that it has moved, and the seconds and the CPU seconds tha
 
 import asyncio
 import json
+import os
 import random
 import sys
 import time
@@ -112,6 +113,9 @@ def main():
     size_bytes = asyncio.run(job(given))
     assert job is bare or size_bytes == total_bytes(given), "rows are missing"
     print(json.dumps([size_bytes, time.monotonic() - began_s, time.process_time() - cpu_s]))
+    sys.stdout.flush()
+    # A thread of obstore that is still finishing a request would crash the interpreter's exit.
+    os._exit(0)
 
 
 if __name__ == "__main__":
