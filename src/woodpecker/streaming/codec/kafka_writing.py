@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import repeat
-from operator import add
+from operator import add, is_not
 
 RecordHeaders = tuple[tuple[bytes, bytes | None], ...]
 
@@ -18,10 +18,13 @@ SHARED_VALUE_BYTES = 1000
 
 
 class _Varints(dict[int, bytes]):
-    """Maps each number to its zigzag varint, and remembers the small ones."""
+    """Maps each number to its zigzag varint after a prefix, and remembers the small ones."""
+
+    def __init__(self, prefix: bytes = b"") -> None:
+        self._prefix = prefix
 
     def __missing__(self, number: int) -> bytes:
-        rest, found = (number << 1) ^ (number >> 63), bytearray()
+        rest, found = (number << 1) ^ (number >> 63), bytearray(self._prefix)
         while rest > 0x7F:
             found.append(rest & 0x7F | 0x80)
             rest >>= 7
@@ -33,6 +36,7 @@ class _Varints(dict[int, bytes]):
 
 
 _varint = _Varints().__getitem__
+_after_zero, _after_null = _Varints(b"\0").__getitem__, _Varints(_varint(NULL)).__getitem__
 
 
 def encode_records(
@@ -44,15 +48,18 @@ def encode_records(
 ) -> list[bytes]:
     """Return the bytes of records in parts. ``keys`` and ``headers`` may be empty if none has any."""
     count = len(values)
-    key_lengths, plain_keys = _fields(keys) if keys else ([NULL] * count, [b""] * count)
     lengths, plain_values = _fields(values)
-    columns = map(_varint, deltas_ms), map(_varint, deltas), map(_varint, key_lengths), plain_keys
     # A record begins with its attributes, of which none is defined.
-    fronts = [
-        *map(b"".join, zip(repeat(b"\0", count), *columns, map(_varint, lengths), strict=True))
-    ]
+    columns: list[Iterable[bytes]] = [map(_after_zero, deltas_ms), map(_varint, deltas)]
+    if any(map(is_not, keys, repeat(None))):
+        key_lengths, plain_keys = _fields(keys)
+        columns += map(_varint, key_lengths), plain_keys, map(_varint, lengths)
+    else:
+        columns.append(map(_after_null, lengths))
+    fronts = [*map(b"".join, zip(*columns, strict=True))]
     backs = [*map(_encode_headers, headers)] if headers else [_varint(0)] * count
-    sizes = map(add, map(add, map(len, fronts), map(len, plain_values)), map(len, backs))
+    sizes = map(add, map(len, fronts), map(len, plain_values))
+    sizes = map(add, sizes, map(len, backs) if headers else repeat(1))
     parts = [b""] * (4 * count)
     parts[::4], parts[1::4], parts[2::4], parts[3::4] = (
         map(_varint, sizes), fronts, plain_values, backs,
