@@ -48,3 +48,16 @@ def test_commits_and_transactions_are_counted_and_drawn(load, tmp_path):
     assert whole["figures"]["errors"] == 0
     assert {f"{load}_s", "cores", "writes_and_lists_s", "reads_s"} <= last_third["figures"].keys()
     assert f"{load.title()} a second" in image.read_text()
+
+
+@pytest.mark.slow
+def test_a_paused_consumer_falls_behind_and_its_return_is_timed():
+    flags = "--rate 10 --seconds 12 --pause 4 --json -"
+    argv = [sys.executable, "-m", "benchmarks.lasting", "pause", *flags.split()]
+    done = subprocess.run(
+        argv, cwd=SRC.parent, env=clean_env(), stdout=subprocess.PIPE, timeout=240, check=False
+    )
+    *over_time, whole, last_third = json.loads(done.stdout)["rows"]
+    assert whole["figures"]["errors"] == 0
+    assert any(row["figures"]["behind_mb"] for row in over_time)
+    assert ("returned_s" in whole["figures"]) != ("did not return" in last_third["note"])
