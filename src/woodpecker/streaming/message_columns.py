@@ -28,6 +28,14 @@ WORK_VALUES = 8  # this many are one unit of a ``WorkBudget``
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder(Properties).decode
 unpack_payloads = msgspec.msgpack.Decoder(list[bytes]).decode
+_find_items = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+
+
+def array_header(items: int) -> bytes:
+    """Return what msgpack puts before the items of an array."""
+    if items < 16:
+        return bytes((0x90 | items,))
+    return b"\xdc" + items.to_bytes(2) if items < 1 << 16 else b"\xdd" + items.to_bytes(4)
 
 
 class StoredPayloads(Sequence[bytes]):
@@ -36,22 +44,50 @@ class StoredPayloads(Sequence[bytes]):
     They are unpacked when somebody looks at one, and the stored form is then dropped.
     """
 
-    __slots__ = ("__weakref__", "_count", "_held")
+    __slots__ = ("__weakref__", "_count", "_held", "_lengths", "head")
 
-    def __init__(self, data: bytes, count: int) -> None:
-        self._held: bytes | list[bytes] = data
+    def __init__(self, data: bytes | memoryview, count: int, head: bytes = b"") -> None:
+        """``head`` and ``data`` together are a msgpack array."""
+        self.head = head
+        self._held: bytes | memoryview | list[bytes] = data
         self._count = count
+        self._lengths: list[int] = []
 
     @property
-    def data(self) -> bytes:
-        """Their msgpack array, or b"" once they are unpacked."""
-        return held if isinstance(held := self._held, bytes) else b""
+    def data(self) -> bytes | memoryview:
+        """What follows ``head``, or b"" once they are unpacked."""
+        return b"" if isinstance(held := self._held, list) else held
 
     def unpacked(self) -> list[bytes]:
         """Return the payloads."""
-        if isinstance(held := self._held, bytes):
-            held = self._held = unpack_payloads(held)
+        if not isinstance(held := self._held, list):
+            held = self._held = unpack_payloads(self.head + held if self.head else held)
         return held
+
+    def sizes(self) -> Iterator[int]:
+        """Return the size of each payload, without unpacking them."""
+        if isinstance(held := self._held, list):
+            return map(len, held)
+        # An item's own header has 2, 3 or 5 bytes.
+        return (
+            n - (2 if n < 2 + (1 << 8) else 3 if n < 3 + (1 << 16) else 5) for n in self._items()
+        )
+
+    def part(self, begin: int, end: int) -> Sequence[bytes]:
+        """Return the payloads in a range, without unpacking or copying them."""
+        if isinstance(held := self._held, list):
+            return held[begin:end]
+        lengths = self._items()
+        start, own = len(held) - sum(lengths[begin:]), lengths[begin:end]
+        view = memoryview(held)[start : start + sum(own)]
+        part = StoredPayloads(view, len(own), array_header(len(own)))
+        part._lengths = own
+        return part
+
+    def _items(self) -> list[int]:
+        """Return the length of each item of the array."""
+        self._lengths = self._lengths or [*map(len, _find_items(self.data))]
+        return self._lengths
 
     def __len__(self) -> int:
         return self._count
@@ -167,6 +203,18 @@ def cut(messages: Messages, begin: int, end: int) -> Messages:
         return messages
     return Messages(
         payloads=messages.payloads[begin:end],
+        keys=messages.keys[begin:end],
+        properties=messages.properties[begin:end],
+        types=messages.types[begin:end],
+    )
+
+
+def cut_stored(messages: Messages, begin: int, end: int) -> Messages:
+    """Do the same as ``cut``, and leave ``StoredPayloads`` as they are stored."""
+    if type(payloads := messages.payloads) is not StoredPayloads:
+        return cut(messages, begin, end)
+    return Messages(
+        payloads=payloads.part(begin, end),
         keys=messages.keys[begin:end],
         properties=messages.properties[begin:end],
         types=messages.types[begin:end],

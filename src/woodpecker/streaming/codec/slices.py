@@ -30,6 +30,7 @@ from woodpecker.streaming.message_columns import (
     WORK_VALUES,
     PackedProperties,
     StoredPayloads,
+    array_header,
     unpack_payloads,
 )
 
@@ -235,12 +236,12 @@ class SliceWriter:
 def _parts_of(entries: Sequence[Entry]) -> list[bytes]:
     """Return ``_encode(entries)`` in parts, of which every second one is a payload itself."""
     parts: list[bytes] = []
-    between = _array_header(len(entries))
+    between = array_header(len(entries))
     for entry in entries:
         payloads = entry.payloads
         # An entry is an array of 15 fields, of which the payloads are the eleventh.
         fields = structs.astuple(entry)
-        between += b"\x9f" + _encode(fields[:10])[1:] + _array_header(len(payloads))
+        between += b"\x9f" + _encode(fields[:10])[1:] + array_header(len(payloads))
         if len(payloads) == 1:
             parts += between + _bytes_header(len(payloads[0])), payloads[0]
             between = b""
@@ -252,12 +253,6 @@ def _parts_of(entries: Sequence[Entry]) -> list[bytes]:
         between += _encode(fields[11:])[1:]
     parts.append(between)
     return parts
-
-
-def _array_header(items: int) -> bytes:
-    if items < 16:
-        return bytes((0x90 | items,))
-    return b"\xdc" + items.to_bytes(2) if items < 1 << 16 else b"\xdd" + items.to_bytes(4)
 
 
 def _read_array_header(view: memoryview) -> tuple[int, int]:
@@ -452,8 +447,10 @@ def _keeping_stored(data: Buffer, most_bytes: int) -> list[Entry]:
     for entry in entries:
         view = memoryview(cast("bytes", entry.payloads))
         if entry.kind != KAFKA and entry.messages > 1 and len(view) <= most_bytes:
-            # A view would keep the whole response of the store in memory, outside of the budget.
-            entry.payloads = StoredPayloads(bytes(view), _read_array_header(view)[0])
+            # A view keeps all around it in memory, which may be a whole response of the store.
+            is_own = isinstance(data, bytes) and len(data) - len(view) < len(view) // 8
+            count = _read_array_header(view)[0]
+            entry.payloads = StoredPayloads(view if is_own else bytes(view), count)
         else:
             entry.payloads = unpack_payloads(view)
     return cast("list[Entry]", entries)

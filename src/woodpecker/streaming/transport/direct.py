@@ -42,7 +42,7 @@ class Pieces:
 
     __slots__ = ("_size_bytes", "parts")
 
-    def __init__(self, *parts: bytes) -> None:
+    def __init__(self, *parts: bytes | memoryview) -> None:
         self.parts, self._size_bytes = parts, sum(map(len, parts))
 
     def __len__(self) -> int:

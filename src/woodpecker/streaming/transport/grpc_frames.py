@@ -533,7 +533,8 @@ class FrameCodec:
         seqs, ticks = _shortened(frame.seqs), _shortened(frame.ticks)
         messages = structs.replace(frame.messages, payloads=())
         rest = dataclasses.replace(frame, seqs=seqs, ticks=ticks, messages=messages)
-        return Pieces(head_of(self._stored_number, len(stored)), stored, self.encode(rest))
+        head = head_of(self._stored_number, len(payloads.head) + len(stored)) + payloads.head
+        return Pieces(head, stored, self.encode(rest))
 
     def _encoding(self, frame: Any) -> Generator[int, None, bytes]:
         # In protobuf, a repeated field continues wherever it occurs again.

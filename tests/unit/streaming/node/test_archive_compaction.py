@@ -117,6 +117,7 @@ async def test_the_newest_message_of_each_key_keeps_its_offset_and_position(send
         await topic.set_policy()
         assert [offset for offset, *_ in await topic.settled()] == [1, 2, 3, 7, 8]
         assert await topic.natively() == [before[at] for at in (1, 2, 3, 7, 8)]
+        assert await topic.natively(takes_stored=True, joins=True) == await topic.natively()
         removed = before[4][3][0]
         saved = Start(form=StartForm.POSITION, value=removed.seq, index=removed.index)
         assert await topic.natively(start=saved) == before[7:]

@@ -20,7 +20,7 @@ from woodpecker.testing.virtual import on_virtual_time
 PAYLOADS = [b"%200d" % number for number in range(12)]
 
 
-@pytest.mark.parametrize("source", ["tail", "log", "archive"])
+@pytest.mark.parametrize("source", ["tail", "log", "archive", "stored"])
 @pytest.mark.parametrize("is_txn", [False, True])
 @on_virtual_time
 async def test_consumers_without_credit_make_room_and_continue_exactly(monkeypatch, source, is_txn):
@@ -31,18 +31,19 @@ async def test_consumers_without_credit_make_room_and_continue_exactly(monkeypat
         for first in (0, 6):
             txn = {"txn_number": 0, "begin": not first, "commit": bool(first)} if is_txn else {}
             await producing.put(*PAYLOADS[first : first + 6], **txn)
-        if source == "archive":
+        if source in {"archive", "stored"}:
             await archive_all(member)
-        paused = [
-            await consume(cluster, member, gives_credit=False, credit_bytes=600, joins=True)
-            for _ in range(6)
-        ]
+        asked = {"credit_bytes": 600, "joins": True}
+        if source == "stored":
+            # A batch's payloads fit into this credit, and its cost does not.
+            asked |= {"credit_bytes": 1_300, "takes_stored": True}
+        paused = [await consume(cluster, member, gives_credit=False, **asked) for _ in range(6)]
         reader = await consume(cluster, member)
         assert await reader.until(len(PAYLOADS)) == PAYLOADS
         assert put_back.called
         for one in paused:
             one.gives_credit = True
-            await one.stream.send(frames.Credit(consumer=1, size_bytes=600))
+            await one.stream.send(frames.Credit(consumer=1, size_bytes=asked["credit_bytes"]))
         for one in [*paused, reader]:
             await one.until(len(PAYLOADS))
             assert one.got == reader.got

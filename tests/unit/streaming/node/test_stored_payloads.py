@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from tests.unit.kafka.isolation_kit import Transactions
 from tests.unit.streaming.node.archive_kit import spoil
-from tests.unit.streaming.node.kit import Consuming
+from tests.unit.streaming.node.kit import VCID, Consuming
 from tests.unit.streaming.node.test_archive_reading import (
     archive_all,
     fetched,
@@ -16,9 +17,10 @@ from tests.unit.streaming.node.test_archive_reading import (
 )
 
 from woodpecker.streaming import frames, message_columns
+from woodpecker.streaming.auth.read_rates import ReadRate
 from woodpecker.streaming.codec import slices
 from woodpecker.streaming.core.refusals import ErrorCode
-from woodpecker.streaming.core.values import Where
+from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.message_columns import StoredPayloads
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -91,6 +93,8 @@ async def test_a_batch_of_up_to_half_the_credit_waits_whole(asked, batches, coun
         credit_bytes = int(batches * BATCH_COST)
         consuming = await first_frames(cluster, member, credit_bytes=credit_bytes, **asked)
         assert [len(data.messages) for data in consuming.data] == counts
+        kinds = {type(data.messages.payloads) for data in consuming.data}
+        assert (kinds == {StoredPayloads}) == (asked is STORED)
         await consuming.stream.send(frames.Credit(consumer=1, size_bytes=BATCH_COST // 2))
         await asyncio.sleep(1)
         assert sum(len(data.messages) for data in consuming.data) == (batches + 0.5) * COUNT
@@ -107,3 +111,40 @@ async def test_no_payload_of_a_damaged_block_is_passed_on():
         assert len(consuming.data) == 2
         assert consuming.others[-1].refusal.kind is ErrorCode.CORRUPT
         await consuming.close()
+
+
+@pytest.mark.parametrize("batches", [0.8, 1.5, 4])
+@on_virtual_time
+async def test_divided_or_not_it_is_the_same_from_any_position_and_hides_aborts(batches):
+    async with shared_log() as (cluster, member, producing, _):
+        txns = Transactions(member.leader, VCID)
+        await txns.write(1, b"aborted")
+        await producing.put(*ROWS[:COUNT], keys=[b"%d" % at for at in range(COUNT)])
+        await producing.put(b"aborted", b"too", txn_number=0, begin=True, keep_alive_ms=1000)
+        await producing.put(*ROWS[COUNT : 2 * COUNT], txn_number=1, begin=True, commit=True)
+        await txns.abort(1)
+        await archive_all(member)
+        whole = await natively(cluster, member)
+        assert payloads(whole) == ROWS[: 2 * COUNT]
+        asked = STORED | {"credit_bytes": int(batches * BATCH_COST)}
+        for at in (0, 1, COUNT - 1, COUNT, COUNT + 7):
+            place = whole[at][0].position
+            start = Start(form=StartForm.POSITION, value=place.seq, index=place.index)
+            assert await natively(cluster, member, start=start, **asked) == whole[at:]
+
+
+@on_virtual_time
+async def test_a_quota_and_the_metrics_count_stored_payloads_like_others(monkeypatch):
+    async with shared_log() as (cluster, member, producing, _):
+        await fill(member, producing)
+        leader, loop, found = member.leader, asyncio.get_running_loop(), []
+        for asked in ({"joins": True}, STORED):
+            rate, counted = ReadRate("a", cluster.runtime), []
+            rate.limit(COUNT * SIZE_BYTES)
+            monkeypatch.setattr(leader, "read_rates", lambda _, rate=rate: (rate,))
+            monkeypatch.setattr(leader.counts, "delivered", lambda *one, to=counted: to.append(one))
+            began_s = loop.time()
+            assert payloads(await natively(cluster, member, **asked)) == ROWS
+            assert loop.time() - began_s >= BATCHES - 2
+            found.append(counted)
+        assert found[0] == found[1] == [(VCID, COUNT, BATCH_COST)] * BATCHES

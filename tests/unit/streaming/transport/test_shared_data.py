@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from itertools import combinations
 
 import pytest
 from msgspec import msgpack, structs
@@ -115,6 +116,22 @@ def test_stored_payloads_are_passed_on_without_a_copy(count, has_keys):
     assert CODEC.message.FromString(data).stored_payloads == encoded.parts[1]
     assert listed(CODEC.decode(*CODEC.parse(data))) == listed(frame)
     assert listed(at_once(CODEC.decoding(*CODEC.parse(data)))) == listed(frame)
+
+
+def test_any_part_of_stored_payloads_has_their_sizes_and_arrives_without_being_unpacked():
+    sizes = [0, 1, 255, 256, 65_535, 65_536, *range(2, 14)]
+    rows = [bytes([at]) * size for at, size in enumerate(sizes)]
+    whole = StoredPayloads(msgpack.encode(rows), len(rows))
+    for begin, end in combinations(range(len(rows) + 1), 2):
+        part = whole.part(begin, len(rows)).part(0, end - begin)
+        assert list(part.sizes()) == sizes[begin:end]
+        frame = replace(a_frame(end - begin, 1), messages=frames.Messages(payloads=part))
+        encoded = shared_data.SharedData(CODEC).encode(frame)
+        assert encoded.parts[1].obj is whole.data
+        assert listed(CODEC.decode(*CODEC.parse(bytes(encoded)))) == listed(frame)
+        assert list(part) == rows[begin:end]
+    assert list(whole) == rows
+    assert (list(whole.sizes()), whole.part(1, 3)) == (sizes, rows[1:3])
 
 
 def test_stored_payloads_that_were_unpacked_or_have_many_properties_are_sent_as_usual():

@@ -674,7 +674,7 @@ class ServedConsumer:
         position = self._reader.assembly.next
         takes_stored = self._wish.takes_stored and self._wish.where == ANYTHING
         entries = await self._reader.from_slices(
-            self._has_memory, _last_before(self._stop), self._undivided_bytes if takes_stored else 0
+            self._has_memory, _last_before(self._stop), self._most_credit if takes_stored else 0
         )
         self._check_tombstones(position)
         for entry in entries:

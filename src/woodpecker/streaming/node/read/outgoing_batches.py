@@ -34,6 +34,7 @@ from woodpecker.streaming.message_columns import (
     WORK_VALUES,
     StoredPayloads,
     cut,
+    cut_stored,
     joined_columns,
     parts_of,
     pick,
@@ -152,7 +153,7 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
                 seqs=self.seqs[a:b],
                 indexes=self.indexes[a:b],
                 ticks=self.ticks[a:b],
-                messages=cut(self.messages, a, b),
+                messages=cut_stored(self.messages, a, b),
                 cost_bytes=cost,
                 offset=self.offset_at(a),
                 more=more,
@@ -443,7 +444,9 @@ def cost_of(messages: Messages) -> int:
 
 def _costs(messages: Messages) -> Iterator[int]:
     """Return the credit that each message uses."""
-    costs = map(add, map(len, messages.payloads), repeat(ENTRY_OVERHEAD_BYTES))
+    payloads = messages.payloads
+    sizes = payloads.sizes() if type(payloads) is StoredPayloads else map(len, payloads)
+    costs = map(add, sizes, repeat(ENTRY_OVERHEAD_BYTES))
     if messages.keys:
         costs = map(add, costs, map(len, messages.keys))
     if messages.properties:
