@@ -13,6 +13,7 @@ Text = bytes | str
 HeaderInput = Mapping[str, Text] | Mapping[bytes, Text] | Iterable[tuple[Text, Text]]
 
 NO_TIME = -1
+_BYTES_LIKE = (bytes, bytearray, memoryview)  # a union would be built anew for each check
 
 
 class _Fields(NamedTuple):
@@ -55,12 +56,12 @@ class Entry(_Fields):
             InvalidRequest: The payload or a header has the wrong type, or the timestamp is
                 negative.
         """
-        if not isinstance(payload, bytes | bytearray | memoryview):
+        if not isinstance(payload, _BYTES_LIKE):
             raise InvalidRequest(f"a payload must be bytes-like, not {type(payload).__name__}")
         if timestamp_us is not None and timestamp_us < 0:
             raise InvalidRequest(f"timestamp_us {timestamp_us} is below 0")
         time_us = NO_TIME if timestamp_us is None else timestamp_us
-        return super().__new__(cls, bytes(payload), as_headers(headers), time_us, NO_ENTRY)
+        return tuple.__new__(cls, (bytes(payload), as_headers(headers), time_us, NO_ENTRY))
 
     def __reduce__(self) -> tuple[object, ...]:
         # By default, pickle would pass all four fields to the constructor, which takes no seq.
@@ -76,10 +77,13 @@ def as_headers(headers: HeaderInput | None) -> Headers:
     if not headers:
         return ()
     try:
-        pairs = headers.items() if isinstance(headers, Mapping) else headers
-        return tuple(
-            (_as_bytes(name), _as_bytes(value)) for name, value in map(_checked_pair, pairs)
-        )
+        pairs: Iterable[tuple[Text, Text]]
+        # A dict is recognized much sooner than a Mapping.
+        if isinstance(headers, (dict, Mapping)):
+            pairs = headers.items()
+        else:
+            pairs = map(_checked_pair, headers)
+        return tuple([(_as_bytes(name), _as_bytes(value)) for name, value in pairs])
     except (TypeError, ValueError) as error:
         raise InvalidRequest(
             f"headers must be a mapping or pairs of bytes or str: {error}"
@@ -88,7 +92,7 @@ def as_headers(headers: HeaderInput | None) -> Headers:
 
 def _checked_pair(pair: tuple[Text, Text]) -> tuple[Text, Text]:
     # A string of two characters would unpack as a name and a value.
-    if isinstance(pair, str | bytes):
+    if isinstance(pair, (str, bytes)):
         raise TypeError(f"{pair!r} is no pair")
     return pair
 
@@ -96,6 +100,6 @@ def _checked_pair(pair: tuple[Text, Text]) -> tuple[Text, Text]:
 def _as_bytes(text: object) -> bytes:
     if isinstance(text, str):
         return text.encode()
-    if isinstance(text, bytes | bytearray | memoryview):
+    if isinstance(text, _BYTES_LIKE):
         return bytes(text)
     raise TypeError(f"{text!r} is neither bytes nor str")

@@ -20,13 +20,14 @@ import msgspec
 from woodpecker.cli.common.documents import decode, text_pairs
 from woodpecker.cli.common.output import escape_controls
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.client.messages import Message, TickSignal, id_of
+from woodpecker.streaming.client.messages import Message, Text, TickSignal, id_of
 from woodpecker.streaming.client.queues.worker import SharedMessage
 
 _KEYS = {
     "partition", "offset", "seq", "index", "tick", "ephemeral", "type", "key", "key_base64", "properties",
     "properties_base64", "payload", "payload_base64", "delivery_count", "broadcast",
 }  # fmt: skip
+_PRINTED_KEYS = _KEYS | {"id"}
 _decode_exactly = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
@@ -72,9 +73,9 @@ def message_from_json(line: bytes, number: int) -> Message:
         if not isinstance(found, dict):
             raise TypeError("it is not a JSON object")
         # Without a tick, the line was not printed by ``consume``, and its id is the user's own data.
-        unknown = sorted(set(found) - _KEYS - ({"id"} if "tick" in found else set()))
-        if unknown:
-            raise ValueError(f"unknown field {unknown[0]!r}")
+        known = _PRINTED_KEYS if "tick" in found else _KEYS
+        if not known.issuperset(found):
+            raise ValueError(f"unknown field {min(found.keys() - known)!r}")
         payload = _get(found, "payload")
         if payload is None:
             raise ValueError("one of 'payload' and 'payload_base64' is needed")
@@ -120,22 +121,26 @@ def _put(found: dict[str, Any], name: str, value: bytes) -> None:
 
 
 def _get(found: dict[str, Any], name: str) -> bytes | None:
-    if name in found and f"{name}_base64" in found:
-        raise ValueError(f"give {name!r} or '{name}_base64', not both")
-    if f"{name}_base64" in found:
-        return a2b_base64(found[f"{name}_base64"], strict_mode=True)
+    if (encoded := f"{name}_base64") in found:
+        if name in found:
+            raise ValueError(f"give {name!r} or {encoded!r}, not both")
+        return a2b_base64(found[encoded], strict_mode=True)
     text = found.get(name)
     if text is not None and not isinstance(text, str):
         raise ValueError(f"{name!r} must be text")
     return None if text is None else text.encode()
 
 
-def _pairs(found: dict[str, Any]) -> list[tuple[bytes, bytes]]:
-    pairs = [(name.encode(), value.encode()) for name, value in text_pairs(found, "properties")]
-    return pairs + [
-        (a2b_base64(name, strict_mode=True), a2b_base64(value, strict_mode=True))
-        for name, value in text_pairs(found, "properties_base64")
-    ]
+def _pairs(found: dict[str, Any]) -> list[tuple[Text, Text]]:
+    pairs: list[tuple[Text, Text]] = []
+    if "properties" in found:
+        pairs += text_pairs(found, "properties")
+    if "properties_base64" in found:
+        pairs += [
+            (a2b_base64(name, strict_mode=True), a2b_base64(value, strict_mode=True))
+            for name, value in text_pairs(found, "properties_base64")
+        ]
+    return pairs
 
 
 def _base64(value: bytes) -> str:

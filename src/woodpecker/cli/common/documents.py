@@ -22,6 +22,7 @@ _NOT_A_NUMBER = re.compile(rb"NaN|Infinity")
 _AT_BYTE = re.compile(r"\(byte (\d+)\)")
 _BLANK = b" \t\r\n" + BOM_UTF8
 _ARRAY = re.compile(rb"[%s]{0,1024}\[" % _BLANK)
+_PAIR = (list, tuple)
 _BETWEEN = b" \t\r\n,"
 
 
@@ -84,9 +85,9 @@ def text_pairs(found: Mapping[str, Any], name: str) -> list[tuple[str, str]]:
     pairs: Iterable[Any] = given.items() if isinstance(given, dict) else given
     checked = []
     for pair in pairs:
-        if not isinstance(pair, list | tuple) or len(pair) != 2:
+        if not isinstance(pair, _PAIR) or len(pair) != 2:
             raise ValueError(f"{name!r} must be an object or a list of pairs, not {pair!r}")
-        if not all(isinstance(part, str) for part in pair):
+        if type(pair[0]) is not str or type(pair[1]) is not str:
             raise ValueError(
                 f"{name!r}: names and values must be text, not {pair[0]!r}: {pair[1]!r}"
             )

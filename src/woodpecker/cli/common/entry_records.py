@@ -64,9 +64,8 @@ def entry_from_json(line: bytes, number: int) -> Entry:
         found = decode(line)
         if not isinstance(found, dict):
             raise TypeError("it is not a JSON object")
-        unknown = sorted(set(found) - _KEYS)
-        if unknown:
-            raise ValueError(f"unknown field {unknown[0]!r}")
+        if not _KEYS.issuperset(found):
+            raise ValueError(f"unknown field {min(found.keys() - _KEYS)!r}")
         return Entry(
             _payload(found),
             headers=_pairs(found),
@@ -103,11 +102,12 @@ def _time(found: dict[str, Any]) -> int | None:
     raise ValueError("'timestamp_us' must be a whole number")
 
 
-def _pairs(found: dict[str, Any]) -> list[tuple[bytes, bytes]]:
-    if "headers" in found and "headers_base64" in found:
+def _pairs(found: dict[str, Any]) -> list[tuple[str, str]] | list[tuple[bytes, bytes]]:
+    if "headers_base64" not in found:
+        return text_pairs(found, "headers") if "headers" in found else []
+    if "headers" in found:
         raise ValueError("give 'headers' or 'headers_base64', not both")
-    pairs = [(name.encode(), value.encode()) for name, value in text_pairs(found, "headers")]
-    return pairs or [
+    return [
         (a2b_base64(name, strict_mode=True), a2b_base64(value, strict_mode=True))
         for name, value in text_pairs(found, "headers_base64")
     ]
