@@ -17,6 +17,7 @@ SMALL, LARGE = 180, 16 << 10
 PROPERTIES = {"source": "shop-12", "trace": "4bf92f3577b34da6"}
 KEYS, TASKS, BATCH_BYTES = 10_000, 200, 256 << 10
 TASK_SWITCH = "each message wakes a task, and a batch has at most one of each task"
+EACH_PARSED = "each message is parsed as JSON"
 # The ways of one job are siblings.
 WRITE, WRITE_EACH, READ, WORK = "write", "write and wait for each", "read", "work off a queue"
 

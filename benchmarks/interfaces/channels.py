@@ -10,6 +10,7 @@ from benchmarks.interfaces.cases import READ, TASK_SWITCH, TASKS, WRITE, WRITE_E
 import woodpecker as wp
 
 ONE_BY_ONE = "each call waits for its own sync, and has only one partition's messages"
+CONVERTED = "the server converts each message between Kafka's format and its own"
 
 
 @way("submit", WRITE, "asyncio")
@@ -171,7 +172,13 @@ def blocking_send(run, channel):
 
 @way("consume_batches", READ, "asyncio")
 @way("consume_batches after submit", READ, "asyncio", writer="submit")
-@way("consume_batches after librdkafka", READ, "asyncio", writer="librdkafka produce")
+@way(
+    "consume_batches after librdkafka",
+    READ,
+    "asyncio",
+    writer="librdkafka produce",
+    reason=CONVERTED,
+)
 async def consume_batches(run, channel):
     with run.timed():
         return [one.payload async for all_ in channel.consume_batches(end="tail") for one in all_]

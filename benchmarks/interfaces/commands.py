@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from uuid import uuid4
 
-from benchmarks.interfaces.cases import READ, WORK, WRITE, way
+from benchmarks.interfaces.cases import EACH_PARSED, READ, WORK, WRITE, way
 from benchmarks.interfaces.tables import payloads_of
 from pyarrow import parquet
 
@@ -45,14 +45,14 @@ def produce_with_keys(run):
     command(run, "produce", run.name, _file_of(run, run.payloads), "--key-from", "user")
 
 
-@way("woodpecker append --format jsonl", WRITE, "command", log=True)
+@way("woodpecker append --format jsonl", WRITE, "command", log=True, reason=EACH_PARSED)
 def append_jsonl(run):
     more = {"headers": list(run.properties.items())} if run.properties else {}
     lines = [json.dumps({"payload": one.decode(), **more}).encode() for one in run.payloads]
     command(run, "append", run.name, _file_of(run, lines), "--format", "jsonl")
 
 
-@way("woodpecker produce --format jsonl", WRITE, "command")
+@way("woodpecker produce --format jsonl", WRITE, "command", reason=EACH_PARSED)
 def produce_jsonl(run):
     def line(payload, key):
         fields = {"payload": payload.decode(), "key": key and key.decode()}
@@ -77,8 +77,8 @@ def _reader(verb, form, **options):
 
 for _verb in ("read", "consume"):
     _reader(_verb, "lines")
-    _reader(_verb, "jsonl")
-    _reader(_verb, "parquet")
+    _reader(_verb, "jsonl", reason="each message is written as JSON")
+    _reader(_verb, "parquet", reason="the table is encoded and compressed")
 
 
 @way("woodpecker subscribe", READ, "command")

@@ -61,7 +61,9 @@ async def survey(options):
 def report(title, costs):
     """Prints siblings in the order of their CPU time, and returns how many lack a reason."""
     print(f"\n{title:<62}{'wall':>8}{'client':>8}{'server':>8}{'times':>7}{'messages':>10}")
-    gaps, least = 0, max(1e-3, min(cost.cpu for cost in costs.values()))
+    # A command's figure is a difference of two runs, which noise can bring down to nothing.
+    direct = [cost for name, cost in costs.items() if WAYS[name].api != "command"]
+    gaps, least = 0, max(1e-3, min(cost.cpu for cost in direct or costs.values()))
     for name, cost in sorted(costs.items(), key=lambda one: one[1].cpu):
         times = cost.cpu / least
         is_far, reason = times > MOST_TIMES, WAYS[name].reason

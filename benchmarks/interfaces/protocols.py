@@ -11,6 +11,8 @@ from confluent_kafka import Consumer, Producer, ShareConsumer, TopicPartition
 
 WAIT_S = 60
 PAGE = 1000
+OWN_PRODUCER = "HTTP keeps no session, so each request opens and closes a producer"
+AS_JSON = "the server writes each message as JSON, and opens a reader for each page"
 
 
 def _ask(connection, path, body=None):
@@ -22,7 +24,7 @@ def _ask(connection, path, body=None):
     return answer
 
 
-@way("HTTP POST", WRITE_EACH, "other")
+@way("HTTP POST", WRITE_EACH, "other", reason=OWN_PRODUCER)
 def post(run):
     with closing(HTTPConnection(run.server.http, timeout=WAIT_S)) as connection, run.timed():
         for payload, key in run.rows():
@@ -42,13 +44,13 @@ def _pages(run, path, field, query):
             query["from"] = page["next"]
 
 
-@way("HTTP GET", READ, "other")
+@way("HTTP GET", READ, "other", reason=AS_JSON)
 def get_messages(run):
     query = {"from": "earliest", "all_partitions": "true"}
     return _pages(run, f"channels/{run.name}/messages", "messages", query)
 
 
-@way("HTTP GET of a log", READ, "other", log=True)
+@way("HTTP GET of a log", READ, "other", log=True, reason=AS_JSON)
 def get_entries(run):
     return _pages(run, f"logs/{run.name}/entries", "entries", {"from": 0})
 

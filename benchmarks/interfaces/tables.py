@@ -1,6 +1,6 @@
 """The ways to read a channel or a log as a table."""
 
-from benchmarks.interfaces.cases import READ, way
+from benchmarks.interfaces.cases import EACH_PARSED, READ, way
 
 
 def payloads_of(table):
@@ -29,8 +29,8 @@ def blocking_to_arrow(run, source):
     return payloads_of(table)
 
 
-@way("to_arrow as JSON", READ, "blocking")
-@way("to_arrow of a log as JSON", READ, "blocking", log=True)
+@way("to_arrow as JSON", READ, "blocking", reason=EACH_PARSED)
+@way("to_arrow of a log as JSON", READ, "blocking", log=True, reason=EACH_PARSED)
 def to_arrow_as_json(run, source):
     with run.timed():
         table = source.to_arrow(payload="json").read_all()

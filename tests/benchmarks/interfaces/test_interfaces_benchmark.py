@@ -41,6 +41,11 @@ def test_a_way_is_marked_if_it_costs_more_than_five_times_the_cheapest(capsys):
     assert lines[-1].endswith(WAYS["send in 200 tasks"].reason)
 
 
+def test_a_command_is_not_the_sibling_that_others_are_held_to():
+    costs = {"woodpecker read": Cost(0, 0, 0, 100), "read": Cost(1, 1, 0, 100)}
+    assert matrix.report("read", costs) == 0
+
+
 @pytest.mark.integration
 def test_some_ways_of_each_job():
     names = {"submit", "send", "HTTP GET", "librdkafka consume", "blocking take", "read"}
