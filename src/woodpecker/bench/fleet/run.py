@@ -272,13 +272,21 @@ class _Watch:
         ]
 
     async def _warm_up(self) -> None:
-        """Let the consumers start. A guest's JVM on a busy machine may need longer than planned."""
+        """Let the consumers start. A guest's JVM on a busy machine may need longer than planned.
+
+        A failover waits for all consumers, or it would measure their start.
+        """
         await self._sample(0)
         await asyncio.sleep(self._fleet.warm_up_s)
         guest, until = self._programs[0], now() + JOIN_S
         while self._has_guest and guest.progress.joined < self._fleet.members and now() < until:
             await asyncio.sleep(AGAIN_S)
             await guest.update()
+        everybody = self._fleet.groups * self._fleet.members + self._fleet.idle
+        while self._has_failover and now() < until:
+            if (await self._sample(0)).counts["joined"] >= everybody:
+                break
+            await asyncio.sleep(AGAIN_S)
 
     async def _until(self, second: float) -> None:
         await asyncio.sleep(self._begun + second - now())
