@@ -24,6 +24,7 @@ public class Fleet {
     static final Object lock = new Object();
     static final List<StringBuilder> digits = new ArrayList<>();
     static final List<Long> latencies = new ArrayList<>();
+    static final Map<List<Integer>, Long> unread = new HashMap<>(); // the first such offset, by group and partition
     static long[] read;
     static long acked, failed, waiting, joined, lost;
     static String error = "";
@@ -121,7 +122,12 @@ public class Fleet {
             long now = System.currentTimeMillis();
             synchronized (lock) {
                 for (var record : records) {
-                    if (++read[index] % stride == 0) latencies.add(now - ByteBuffer.wrap(record.value()).getLong(8));
+                    read[index]++;
+                    // What a group reads again after a rebalance was not late.
+                    var place = List.of(index, record.partition());
+                    if (record.offset() < unread.getOrDefault(place, 0L)) continue;
+                    unread.put(place, record.offset() + 1);
+                    if (read[index] % stride == 0) latencies.add(now - ByteBuffer.wrap(record.value()).getLong(8));
                 }
             }
         }

@@ -25,6 +25,7 @@ class Clients:
         self.groups = job.groups.split(",") if job.groups else []
         self.progress = Progress(read=[0] * len(self.groups))
         self.acked, self.waiting, self.is_stopped = [], 0, False
+        self.unread = {}  # the first such offset, by group and partition
         self.lock = threading.Lock()
         self.settings = {"bootstrap.servers": job.brokers, "log_level": 0}
         if job.ca:
@@ -131,6 +132,10 @@ class Clients:
             with self.lock:
                 for message in messages:
                     progress.read[index] += 1
+                    # What a group reads again after a rebalance was not late.
+                    if message.offset() < self.unread.get(place := (index, message.partition()), 0):
+                        continue
+                    self.unread[place] = message.offset() + 1
                     if progress.read[index] % self.job.stride == 0:
                         progress.latencies_ms.append(now_ms - STAMP.unpack_from(message.value())[2])
 

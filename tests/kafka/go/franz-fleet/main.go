@@ -53,7 +53,8 @@ var (
 	// The lock guards everything below it.
 	lock     sync.Mutex
 	waiting  int
-	acked    [][]byte // by producer and sequence
+	acked    [][]byte             // by producer and sequence
+	unread   = map[[2]int]int64{} // the first such offset, by group and partition
 	progress struct {
 		Acked     int     `json:"acked"`
 		Failed    int     `json:"failed"`
@@ -194,7 +195,11 @@ func consume(group, topic string, index int) {
 		now := time.Now().UnixMilli()
 		locked(func() {
 			fetches.EachRecord(func(record *kgo.Record) {
-				if progress.Read[index]++; progress.Read[index]%*stride == 0 {
+				// What a group reads again after a rebalance was not late.
+				place := [2]int{index, int(record.Partition)}
+				isNew := record.Offset >= unread[place]
+				unread[place] = max(unread[place], record.Offset+1)
+				if progress.Read[index]++; isNew && progress.Read[index]%*stride == 0 {
 					progress.Latencies = append(progress.Latencies, now-int64(binary.BigEndian.Uint64(record.Value[8:])))
 				}
 			})
