@@ -101,21 +101,23 @@ class NextLeaders:
     ) -> None:  # fmt: skip
         self._routing, self._runtime, self._moves = routing, runtime, moves
         self._node, self._answers = node, answers
-        self._probe = SharedQuestions(runtime, self._probe_all)
-        self._next_probe_ms = -math.inf
-        self._silent_ms: dict[str, float] = {}  # since when, for the nodes that the map names
+        self._shared_probe = SharedQuestions(runtime, self._probe)
+        # Both have only nodes that the map names.
+        self._next_probe_ms: dict[str, float] = {}
+        self._silent_ms: dict[str, float] = {}  # since when
         routing.watch(self._forget_replaced)
 
     async def wait(self, leaders: Iterable[str]) -> bool:
         """Wait if one of these nodes is "" or dead, and return whether they may have changed."""
         nodes, known = set(leaders) - {self._node}, self._routing.map
         until_ms = self._runtime.monotonic_ms() + LONG_MOVE_MS
-        if nodes - {""} and self._left_ms(nodes, until_ms) <= 0:
+        if (others := nodes - {""}) and self._left_ms(nodes, until_ms) <= 0:
             with suppress(TimeoutError):
                 async with asyncio.timeout(PROBE_MS / 1000):
-                    await self._probe(None)
+                    await asyncio.gather(*map(self._shared_probe, sorted(others)))
+        has_left = self._routing.map is not known and not others <= self._leading()
         # A dead leader's logs have no leader for a while, and other logs may move along with them.
-        if self._left_ms(nodes, until_ms) > 0 or self._routing.map is not known:
+        if self._left_ms(nodes, until_ms) > 0 or has_left:
             while (left_ms := self._left_ms({"", *nodes}, until_ms)) > 0:
                 await self._moves.wait_for_change(left_ms)
         return self._routing.map is not known
@@ -128,15 +130,13 @@ class NextLeaders:
                 began_ms = max(began_ms, silent_ms)
         return min(began_ms + LONG_MOVE_MS, until_ms) - self._runtime.monotonic_ms()
 
-    async def _probe_all(self, _: None) -> None:
+    async def _probe(self, node: str) -> None:
         runtime = self._runtime
-        if (early_ms := self._next_probe_ms - runtime.monotonic_ms()) > 0:
+        if (early_ms := self._next_probe_ms.get(node, -math.inf) - runtime.monotonic_ms()) > 0:
             await runtime.sleep_ms(early_ms)
-        others = sorted(self._leading() - {self._node})
-        self._next_probe_ms = runtime.monotonic_ms() + PROBES_APART_MS * len(others)
-        await asyncio.gather(*map(self._probe_one, others))
-
-    async def _probe_one(self, node: str) -> None:
+        if node not in (others := self._leading() - {self._node}):
+            return
+        self._next_probe_ms[node] = runtime.monotonic_ms() + PROBES_APART_MS * len(others)
         if await self._answers(node):
             self._silent_ms.pop(node, None)
         elif node in self._leading():
@@ -147,8 +147,10 @@ class NextLeaders:
         return {owner.node for owner in owners if owner is not None}
 
     def _forget_replaced(self) -> None:
-        for node in self._silent_ms.keys() - self._leading():
-            del self._silent_ms[node]
+        leading = self._leading()
+        for table in (self._next_probe_ms, self._silent_ms):
+            for node in table.keys() - leading:
+                del table[node]
 
 
 class FirstLeaders:
