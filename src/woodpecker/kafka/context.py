@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import field
 from typing import Protocol
@@ -69,6 +70,7 @@ class RequestContext:
     ``wait_for_map`` waits until a log changes its leader, for at most so many milliseconds.
     ``has_stepped_aside`` returns whether this member is sick or cut off, and serves no log.
     ``has_one_disk`` returns whether a topic with this mode, or "" for none, is in mode file.
+    ``resuming`` counts the Metadata requests that have waited for a leader, by their topics.
     ``identified`` caches the topics that Produce and Fetch have named by id, for all connections.
     """
 
@@ -96,6 +98,7 @@ class RequestContext:
     memory: MemoryBudget = field(default_factory=MemoryBudget)
     scheduler: Scheduler = field(default_factory=Scheduler)
     lull: Lull = field(default_factory=Lull)
+    resuming: Counter[tuple[str, ...]] = field(default_factory=Counter)
     limit_log: LimitLog = field(default_factory=LimitLog)
     connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)
     topic_names: TopicNames = field(default_factory=TopicNames)

@@ -6,6 +6,7 @@ import asyncio
 import functools
 import logging
 import ssl
+from collections import Counter
 from collections.abc import Callable, Sequence, Sized
 from dataclasses import replace
 from operator import attrgetter
@@ -108,6 +109,7 @@ class KafkaServer:
         self._connections: dict[KafkaConnection, None] = {}
         self._share_sessions = ShareSessions()
         self._identified: Sized = ()
+        self._resuming = Counter[tuple[str, ...]]()
         self._unwatch: Callable[[], None] = lambda: None
         self._closing_idle: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
@@ -153,6 +155,7 @@ class KafkaServer:
         """Start accepting connections and answering requests."""
         self._context, self._handshakes = context, Handshakes(context.scheduler)
         self._share_sessions, self._identified = context.share_sessions, context.identified
+        self._resuming = context.resuming
         self._shared = Shared(
             runtime=self._runtime,
             handlers_for=self._handlers_for,
@@ -299,6 +302,11 @@ class KafkaServer:
     def cached_ids(self) -> int:
         """The number of topics whose ids are cached."""
         return len(self._identified)
+
+    @property
+    def resuming(self) -> int:
+        """The number of Metadata requests that are being spread out after a move."""
+        return self._resuming.total()
 
     async def dismiss_clients(self) -> None:
         """Stop listening, answer the requests that have begun, and close all connections."""

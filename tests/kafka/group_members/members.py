@@ -1,4 +1,4 @@
-"""Runs a member of a classic group with each of four client libraries.
+"""Runs a member of a classic group with each of several client libraries.
 
 A member is started as ``PROGRAM ADDRESSES GROUP TOPICS``. It begins at the earliest offset, prints
 ``read VALUE`` for each message, commits after each poll, and prints ``error WHAT`` if that fails.
@@ -24,6 +24,7 @@ from woodpecker.bench.peers.kafka_server import kafka_jars
 
 WAIT_S = 60
 LIBRARIES = ("java", "librdkafka", "franz", "kafkajs")
+PYTHON_LIBRARIES = ("kafka-python", "aiokafka")  # These commit on a timer, and print no errors.
 
 
 async def program_of(library, directory):
@@ -38,6 +39,8 @@ async def program_of(library, directory):
             return [await asyncio.to_thread(built_by_go, *words)], {}
         case "kafkajs":
             return ["node", here / "member.js"], await asyncio.to_thread(node_with, "kafkajs@2.2.4")
+        case "kafka-python" | "aiokafka":
+            return [sys.executable, here / "python_member.py", library], {}
         case _:
             return [sys.executable, here / "member.py"], {}
 
@@ -69,12 +72,14 @@ class Topics:
         await asyncio.to_thread(admin.delete_topics([name])[name].result, WAIT_S)
         await self.create(name)
 
-    async def write(self, name, count):
+    async def write(self, name, count, partition=0):
         """Return the values, none of which is ever used again."""
         producer, errors = Producer(self._settings | {"enable.idempotence": True}), []
         values = [uuid.uuid4().hex for _ in range(count)]
         for value in values:
-            producer.produce(name, value, on_delivery=lambda error, _: errors.append(error))
+            producer.produce(
+                name, value, partition=partition, on_delivery=lambda error, _: errors.append(error)
+            )
         assert not await asyncio.to_thread(producer.flush, WAIT_S)
         assert not any(errors)
         return values

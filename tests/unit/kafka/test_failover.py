@@ -8,7 +8,7 @@ from tests.unit.kafka.txn_kit import GROUP, Cluster
 
 from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.kafka.api.fetch import QUIET_MS
-from woodpecker.kafka.fetch.empty_answer import LULL_S
+from woodpecker.kafka.fetch.empty_answer import LINGER_S, LULL_S, Lull
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest
 from woodpecker.kafka.wire.records_api import FetchPartition, FetchRequest, FetchTopic
@@ -84,6 +84,25 @@ async def test_metadata_names_the_next_leader_unless_records_would_wait_behind_i
 
 
 @on_virtual_time
+async def test_a_crowd_that_waits_for_one_topic_does_not_delay_the_client_of_another():
+    async with settled() as cluster:
+        await cluster.create("c", "p1")
+        await cluster.orphan("n1")
+        broker, answered = cluster.brokers["n0"], []
+
+        async def ask(topic):
+            assert await leader_of(broker.connect(), topic) == 5
+            answered.append(topic)
+
+        asking = asyncio.gather(*map(ask, "a" * 100 + "c"))
+        await asyncio.sleep(0.2)
+        await cluster.add("n5")
+        await asking
+        assert answered.index("c") < 10
+        assert not broker.context.resuming
+
+
+@on_virtual_time
 async def test_metadata_does_not_name_a_dead_leader_that_the_map_still_has():
     async with settled() as cluster:
         cluster.dead.add("n1")
@@ -113,6 +132,28 @@ async def test_metadata_does_not_wait_long_for_a_leader_that_is_slow_to_answer()
         cluster.frozen.add("n1")
         async with asyncio.timeout((PROBE_MS + 100) / 1000):
             assert await leader_of(cluster.brokers["n0"].connect(), "a") == 1
+
+
+@on_virtual_time
+async def test_a_frozen_leader_does_not_delay_the_metadata_of_another_leaders_topic():
+    async with settled() as cluster:
+        cluster.frozen.add("n1")
+        broker = cluster.brokers["n0"]
+        asking = asyncio.ensure_future(leader_of(broker.connect(), "a"))
+        async with asyncio.timeout(0.1):
+            assert await leader_of(broker.connect(), "b") == 2
+        assert await asking == 1
+
+
+@on_virtual_time
+async def test_a_move_that_begins_during_a_probe_does_not_delay_the_metadata_of_another_topic():
+    async with settled() as cluster:
+        cluster.frozen.add("n2")
+        asking = asyncio.ensure_future(leader_of(cluster.brokers["n0"].connect(), "b"))
+        await asyncio.sleep(0.01)
+        await cluster.orphan("n1")
+        assert await ends_within(PROBE_MS / 1000, asking)
+        assert asking.result() == 2
 
 
 @on_virtual_time
@@ -162,6 +203,24 @@ async def test_empty_answers_wait_for_a_move_but_not_for_ever():
         assert await ends_within(LULL_S / 2, fetching)
         async with asyncio.timeout(0.2):
             assert await fetch(wire, "b") == Error.NONE
+
+
+@pytest.mark.parametrize(
+    ("answers", "moves_again", "ends_s"),
+    [(1, False, 1 + LINGER_S), (1000, False, 1 + 1000 * LINGER_S), (10**4, False, LULL_S),
+     (1000, True, LULL_S)],
+)  # fmt: skip
+@on_virtual_time
+async def test_a_crowd_of_empty_answers_waits_a_little_beyond_a_move(answers, moves_again, ends_s):
+    lull, ended, loop = Lull(), [], asyncio.get_running_loop()
+    began_s = loop.time()
+    lull.follow(is_moving=True)
+    lull.waiting += [lambda: ended.append(loop.time() - began_s)] * answers
+    await asyncio.sleep(1)
+    lull.follow(is_moving=False)
+    lull.follow(is_moving=moves_again)
+    await asyncio.sleep(2 * LULL_S)
+    assert ended == pytest.approx([ends_s] * answers, abs=0.01)
 
 
 @on_virtual_time

@@ -68,6 +68,9 @@ NULL_NAME_VERSION = 12  # of Metadata
 # Each topic costs several round trips to the store, so those of one request are handled together.
 TOPICS_AT_ONCE = 64
 PARTITIONS_AT_ONCE = 256
+# A client that reconnects costs at least the former. With the wait for a leader, the latter stays
+# below the 10 s after which clients give up.
+RESUME_APART_MS, RESUME_MAX_MS = 0.5, 2_000.0
 PAGE_PARTITIONS = 2_000  # Kafka's max.request.partition.size.limit
 # These topics are never created automatically. Monitoring tools ask for them, and an empty one
 # would tell them that there are no groups.
@@ -99,10 +102,26 @@ async def describe(context: RequestContext, request: MetadataRequest) -> Metadat
     if await context.wait_for_leaders(leaders) or (
         is_patient and await context.wait_for_successors(leaders)
     ):
-        # Thousands of clients may have waited for the same leader.
-        await context.scheduler.turn(Kind.METADATA, REQUEST_US)
+        await _take_turns(context, tuple(topic.name for topic in shown))
         return await _metadata(context, request, [])
     return response
+
+
+async def _take_turns(context: RequestContext, topics: tuple[str, ...]) -> None:
+    """Spread out the clients that have waited for the same topics, because each will now reconnect.
+
+    The few clients of one topic then do not stand in line behind the thousands of another.
+    """
+    ahead = context.resuming[topics]
+    context.resuming[topics] += 1
+    try:
+        await context.runtime.sleep_ms(min(ahead * RESUME_APART_MS, RESUME_MAX_MS))
+    finally:
+        context.resuming[topics] -= 1
+        if not context.resuming[topics]:
+            del context.resuming[topics]
+    # It has waited in its own queue already, and a second wait there could outlast the client's patience.
+    await context.scheduler.turn(Kind.FOLLOW, REQUEST_US)
 
 
 async def _metadata(

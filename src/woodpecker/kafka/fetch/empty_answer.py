@@ -4,7 +4,7 @@ A consumer asks again as soon as it has its answer, so idle consumers then poll 
 still end the wait at once.
 
 A crowd that polls also slows a move, each step of which waits for the event loop. So during a move,
-such answers wait for its end.
+such answers wait for its end, and a crowd's a little longer, until the busy consumers have reconnected.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ EMPTY_US = 100
 # wait that it has asked for.
 PATIENT_VERSION = 11
 # Together with the scheduler's patience, this stays below the 10 s that franz-go allows.
-LULL_S = 2.0
+LULL_S = 3.5
+LINGER_S = 0.001  # after the end of a move, for each answer that waits
 
 
 class Lull:
@@ -32,17 +33,23 @@ class Lull:
 
     def __init__(self) -> None:
         self.waiting: list[Callable[[], None]] | None = None
-        self._timer: asyncio.TimerHandle | None = None  # stays set until the move has ended
+        self._is_moving = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._latest_s = 0.0
 
     def follow(self, *, is_moving: bool) -> None:
         """Note whether any log is between two leaders."""
-        if is_moving and self._timer is None:
-            self.waiting = []
-            self._timer = asyncio.get_running_loop().call_later(LULL_S, self._end)
-        elif not is_moving and self._timer is not None:
+        if is_moving == self._is_moving:
+            return
+        self._is_moving, loop = is_moving, asyncio.get_running_loop()
+        if self.waiting is None:
+            if not is_moving:
+                return
+            self.waiting, self._latest_s = [], loop.time() + LULL_S
+        if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
-            self._end()
+        linger_s = LULL_S if is_moving else LINGER_S * len(self.waiting)
+        self._timer = loop.call_at(min(loop.time() + linger_s, self._latest_s), self._end)
 
     def _end(self) -> None:
         waiting, self.waiting = self.waiting, None

@@ -40,6 +40,7 @@ COUNTS = {
     "handshakes": "further ones, whose handshakes of TLS have not finished",
     "arrivals": "further ones, which wait to be admitted",
     "share_sessions": "members of share groups that have a session, at most one for each connection",
+    "resuming": "Metadata requests that take turns after a move, at most one for each connection",
     "cached_ids": "ids of topics that are cached for Produce and Fetch, at most 50,000",
 }
 
