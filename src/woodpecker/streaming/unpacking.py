@@ -17,9 +17,9 @@ from woodpecker.streaming.codec.kafka_records import (
     BROADCAST_EPOCH,
     OpenBatch,
     RecordColumns,
-    RecordHeaders,
     read_head,
 )
+from woodpecker.streaming.codec.kafka_writing import RecordHeaders
 from woodpecker.streaming.core.broadcast_origin import ORIGIN
 from woodpecker.streaming.core.values import TOMBSTONE, Properties
 from woodpecker.streaming.frames import Data, Messages
