@@ -28,7 +28,7 @@ from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.channel_reader import delivery_of
-from woodpecker.streaming.node.read.log_batch import LogBatch
+from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch
 from woodpecker.streaming.node.read.moving_starts import exact_start
 from woodpecker.streaming.node.read.offset_reader import NumberedBatch, OffsetReader, has_messages
 from woodpecker.streaming.node.read.outgoing_batches import whole_of, whole_of_entry
@@ -64,6 +64,10 @@ class Found(Struct, kw_only=True):
         self.size_bytes = size_bytes
         self.next, self.is_in_gap = batch.base_offset + batch.count, False
         return size_bytes < self.max_bytes
+
+    def may_fit(self, content_bytes: int) -> bool:
+        """Return whether messages of this size are worth converting, which the next Fetch would repeat."""
+        return not self.batches or self.size_bytes + content_bytes <= self.max_bytes
 
     def skip_to(self, offset: int) -> None:
         """Pass over the offsets below ``offset``, which hold nothing for this consumer."""
@@ -198,7 +202,8 @@ class BatchFetcher:
         for batch in batches:
             source, count = batch.source, batch.end - batch.offset
             if isinstance(source, Entry):
-                if found.add(await self._from_entry(source)):
+                may_fit = source.kind == KAFKA or found.may_fit(source.size_bytes)
+                if may_fit and found.add(await self._from_entry(source)):
                     continue
                 return False
             if isinstance(source.meta.column.body, Records):
@@ -220,6 +225,8 @@ class BatchFetcher:
 
     async def _add_from_log(self, found: Found, batch: LogBatch, count: int) -> bool:
         body = batch.meta.column.body
+        if not found.may_fit(batch.size_bytes - ENTRY_OVERHEAD_BYTES * batch.meta.count):
+            return False
         pieces = body.entries if isinstance(body, Data) and body.join else 0
         if pieces and found.admit and not found.admit(pieces * self._leader.settings.chunk_bytes):
             return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 from tests.unit.kafka.isolation_kit import Transactions
@@ -16,6 +17,7 @@ from tests.unit.streaming.node.test_archive_reading import (
     shared_log,
 )
 
+from woodpecker.kafka.backend import fetcher
 from woodpecker.streaming import frames, message_columns
 from woodpecker.streaming.auth.read_rates import ReadRate
 from woodpecker.streaming.codec import slices
@@ -148,3 +150,19 @@ async def test_a_quota_and_the_metrics_count_stored_payloads_like_others(monkeyp
             assert loop.time() - began_s >= BATCHES - 2
             found.append(counted)
         assert found[0] == found[1] == [(VCID, COUNT, BATCH_COST)] * BATCHES
+
+
+@pytest.mark.parametrize("source", ["tail", "log", "archive"])
+@on_virtual_time
+async def test_a_fetch_converts_no_batch_that_it_has_no_room_for(monkeypatch, source):
+    monkeypatch.setattr(fetcher, "packing", packing := Mock(wraps=fetcher.packing))
+    sizes = {"archive_block_bytes": 1 << 20, "archive_slice_bytes": 1 << 20}
+    async with shared_log(tail_bytes=1 << 20 if source == "tail" else 1, **sizes) as log:
+        _, member, producing, partition = log
+        for first in range(0, len(ROWS), COUNT):
+            await producing.put(*ROWS[first : first + COUNT])
+        if source == "archive":
+            await archive_all(member)
+        records = await fetched(partition, 0, int(2.9 * COUNT * SIZE_BYTES))
+        assert [record[1] for record in records] == ROWS
+        assert packing.call_count == BATCHES
