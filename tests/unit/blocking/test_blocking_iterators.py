@@ -19,7 +19,7 @@ from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.iterators import Pump, Walk
 from woodpecker.log.read.reader_wait import TailWait
 from woodpecker.streaming.client.queues import prefetch
-from woodpecker.streaming.client.read import gathering
+from woodpecker.streaming.client.read import deliveries
 
 COUNT = 40
 ALL = list(range(COUNT))
@@ -125,7 +125,7 @@ def test_small_deliveries_share_one_switch(channel, places, switches, form):
 
 @pytest.mark.parametrize(("limit", "value"), [("GATHER_ITEMS", 10), ("GATHER_BYTES", 1)])
 def test_gathering_is_bounded(channel, places, monkeypatch, limit, value):
-    monkeypatch.setattr(gathering, limit, value)
+    monkeypatch.setattr(deliveries, limit, value)
     reader = arrived(channel.consume(), places)
     next(reader)
     assert reader._inner._handout.left < value

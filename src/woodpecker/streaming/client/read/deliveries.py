@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
 from woodpecker.base.runtime.closing import Closing
-from woodpecker.base.runtime.handout import Handout
+from woodpecker.base.runtime.handout import GATHER_BYTES, GATHER_ITEMS, Handout
 from woodpecker.base.runtime.threads import post
 from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -22,7 +22,6 @@ from woodpecker.streaming.client.read.bounds import position_of, start_at, stop_
 from woodpecker.streaming.client.read.catching_up import Reached, catch_up, may_be_cut_off
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
-from woodpecker.streaming.client.read.gathering import Gathering, Numbered
 from woodpecker.streaming.client.read.growth_gate import GrowthGate
 from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import OTHER_TASK, Turns
@@ -40,6 +39,7 @@ from woodpecker.streaming.core.values import (
 Item = TypeVar("Item", bound=Message | TickSignal)
 T = TypeVar("T")
 ItemsOf = Callable[[Delivery], Sequence[T]]  # what an iterator yields for a delivery
+Numbered = tuple[int, Delivery]  # with the index of its partition
 
 EARLIEST = Start(form=StartForm.EARLIEST)
 # Larger deliveries are freed when the program drops them, instead of at their partition's next turn.
@@ -157,6 +157,43 @@ async def _probe(lane: ConsumeLane, vcid: int, name: str, start: Start, stop: St
     asked = Asked(vcid=vcid, channel=name, start=start, stop=stop, where=ANYTHING, ticks=False)
     with closing(Deliveries(lane, asked, 1)) as probe:
         await probe.next()
+
+
+class Gathering:
+    """Polls ahead of a blocking reader, and keeps an error back until the program has come to it."""
+
+    def __init__(self) -> None:
+        self._error: Exception | None = None
+
+    def check(self) -> None:
+        """Raise the error that came after the gathered deliveries, once."""
+        if self._error is not None:
+            try:
+                raise self._error
+            finally:
+                self._error = None
+
+    def after(self, first: Numbered, poll: Callable[[], Numbered | None]) -> list[Numbered]:
+        """Return ``first`` and the deliveries that follow it without a wait, up to the limits."""
+        found, count, size_bytes = [first], 0, 0
+        while True:
+            _, last = found[-1]
+            count += len(last.messages) or 1
+            # The first parts of a Kafka batch have no cost of their own.
+            size_bytes += last.cost_bytes + last.lent_bytes or sum(
+                message.size_bytes for message in last.messages
+            )
+            if count >= GATHER_ITEMS or size_bytes >= GATHER_BYTES:
+                return found
+            try:
+                following = poll()
+            except Exception as error:  # noqa: BLE001  ``check`` raises it
+                # Its traceback refers to the reader, which must be free to be dropped.
+                self._error = error.with_traceback(None)
+                return found
+            if following is None:
+                return found
+            found.append(following)
 
 
 class ChannelDeliveries:

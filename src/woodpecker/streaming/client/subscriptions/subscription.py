@@ -28,7 +28,7 @@ from woodpecker.streaming.client.layout import RETRY_MS, Layout
 from woodpecker.streaming.client.messages import Message, tell_partition
 from woodpecker.streaming.client.read.catching_up import catch_up
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
-from woodpecker.streaming.client.read.gathering import Gathering, Numbered
+from woodpecker.streaming.client.read.deliveries import Gathering, Numbered
 from woodpecker.streaming.client.read.growth_gate import GrowthGate
 from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.subscriptions.partition import (
