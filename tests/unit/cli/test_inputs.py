@@ -36,7 +36,7 @@ def _entries(file: Path) -> list[Any]:
 def _messages(file: Path) -> list[Any]:
     documents = Documents()
     found = [*documents.cut(file.read_bytes()), *documents.rest()]
-    messages = [message_from_json(*each) for each in found]
+    messages = [message_from_json(each.data, each.line) for each in found]
     return [(each.payload.decode(), each.key, each.type, each.pairs) for each in messages]
 
 

@@ -104,13 +104,13 @@ def key_in(line: bytes, field: str, number: int) -> bytes | None:
             f"line {number} is not a JSON object with the field {field!r}, which --key-from asks for"
         )
     value = found[field]
+    if isinstance(value, str):
+        return value.encode()
     if isinstance(value, float) and value.is_integer():
         # Exports of tables write 1041 as 1041.0. Decode it again, as a float drops digits of long ids.
         exact = _decode_exactly(line)[field]
         value = int(exact) if exact == int(exact) else value
-    if value is None:
-        return None
-    return value.encode() if isinstance(value, str) else msgspec.json.encode(value)
+    return None if value is None else msgspec.json.encode(value)
 
 
 def _put(found: dict[str, Any], name: str, value: bytes) -> None:

@@ -21,7 +21,7 @@ from woodpecker.cli.common.sources import Source
 from woodpecker.errors import InvalidRequest, Overloaded, WoodpeckerError
 from woodpecker.log.entry import Entry
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.client.messages import Item, Keyed, Message, as_message, item_of
+from woodpecker.streaming.client.messages import Item, Message, as_message, item_of
 from woodpecker.streaming.client.write.producer import Producer, Transaction
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.producer_names import name_of
@@ -152,22 +152,23 @@ class _Sender:
 
     async def put(self, messages: Sequence[Item]) -> None:
         """Pass them on; waits for room. Raises: what makes an earlier one fail."""
-        submit, keep = self._producer.submit, self._in_flight.append
+        # Unlike the public method, this takes an item as it is.
+        submit = self._producer._submit  # noqa: SLF001  not for users
+        new_future, keep = self._session.new_future, self._in_flight.append
         for message in messages:
             payload = message if isinstance(message, bytes) else message.payload
             if len(payload) > LARGE_BYTES:
                 await self._settle()
                 self._note([await self._producer.send(as_message(message))])
                 continue
+            future = new_future()
             while True:
                 try:
-                    if isinstance(message, Keyed):
-                        keep(submit(payload, key=message.key))
-                    else:
-                        keep(submit(message))
+                    submit(future, message)
                     break
                 except Overloaded:
                     await self._producer.ready()
+            keep(future)
         self._note_done()
 
     async def put_if(self, condition: Condition, messages: Sequence[Message]) -> None:
@@ -315,11 +316,11 @@ def _parsed(found: list[Document], request: ProduceOptions, warned: set[str]) ->
         return [_from_jsonl(document, request, warned) for document in found]
     field, type_ = request.key_from, request.type
     assert field is not None
-    return [item_of(data, key_in(data, field, line), None, type_) for data, line in found]
+    return [item_of(one.data, key_in(one.data, field, one.line), None, type_) for one in found]
 
 
 def _from_jsonl(found: Document, request: ProduceOptions, warned: set[str]) -> Message:
-    message = message_from_json(*found)
+    message = message_from_json(found.data, found.line)
     key = request.key or message.key
     type_ = request.type or message.type
     for field, own, used in (("key", message.key, key), ("type", message.type, type_)):

@@ -134,7 +134,7 @@ class JsonLines:
         return [self._entry(found) for found in documents]
 
     def _entry(self, found: Document) -> Entry:
-        entry = entry_from_json(*found)
+        entry = entry_from_json(found.data, found.line)
         if not self._has_warned and (unit := meant_unit(entry.timestamp_us)):
             self._has_warned = True
             warn(

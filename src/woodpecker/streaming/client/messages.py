@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
 from reprlib import repr as brief
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, TypeVar, cast, overload
 
 from msgspec import Struct
 
@@ -390,7 +390,7 @@ def item_of(
     return payload.snapshot()
 
 
-def as_item(item: Payload | Message) -> Item:
+def as_item(item: Payload | Message) -> Message | bytes:
     """What users give, as it waits to be sent. Raises: InvalidRequest."""
     return item if isinstance(item, Message | bytes) else Message(item)
 
@@ -498,8 +498,12 @@ def as_properties(properties: PropertyInput | None) -> Properties:
 
 def to_columns(items: Sequence[Item]) -> Messages:
     """Messages as they are sent."""
-    if PLAIN.issuperset(map(type, items)):
+    kinds = set(map(type, items))
+    if kinds <= PLAIN:
         return Messages(payloads=items)  # type: ignore[arg-type]  # all are bytes
+    if kinds == {Keyed}:
+        keyed = cast("Sequence[Keyed]", items)
+        return Messages(payloads=[one.payload for one in keyed], keys=[one.key for one in keyed])
     messages = with_fields(items)
     keys = [message.key or b"" for message in messages]
     properties = [message.pairs for message in messages]

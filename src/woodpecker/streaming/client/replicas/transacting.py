@@ -14,7 +14,7 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown
 from woodpecker.log.replicas.replica_base import StateFunctions
 from woodpecker.streaming.client.layout import origin_of
-from woodpecker.streaming.client.messages import Item, Message, Payload, as_bytes, as_items
+from woodpecker.streaming.client.messages import Message, Payload, as_bytes, as_item
 from woodpecker.streaming.client.replicas.progress import ReplicaProgress
 from woodpecker.streaming.client.write.conditions import Reads
 from woodpecker.streaming.client.write.partitioned import PartitionedProducer
@@ -46,18 +46,18 @@ class State(NamedTuple):
     catch_up: Callable[[], Awaitable[None]]
 
 
-def messages_in(result: object) -> list[Item]:
+def messages_in(result: object) -> list[Message | bytes]:
     """Return what a function wants to write. Raises: InvalidRequest: it returned something else."""
     if result is None:
         return []
     if isinstance(result, Message | bytes | bytearray | memoryview):
-        return as_items([result])
+        return [as_item(result)]
     if isinstance(result, str | dict) or not isinstance(result, Iterable):
         raise InvalidRequest(
             f"the function of transact returned {brief(result)}: return a Message, a list of "
             "them, or None to write nothing"
         )
-    return as_items(result)
+    return list(map(as_item, result))
 
 
 def delay_ms(conflicts: int, write_ms: float, chance: float) -> float:
@@ -174,11 +174,11 @@ class Transactor:
             if pause_ms := delay_ms(conflicts, write_ms, self._runtime.random()):
                 await self._runtime.sleep_ms(pause_ms)
 
-    async def _decide(self, call: _Call) -> tuple[str, list[Item]]:
+    async def _decide(self, call: _Call) -> tuple[str, list[Message | bytes]]:
         """Return a bookmark and what the function wants to write there, or raise its error."""
         state, progress = self._state, self._state.progress
         while True:
-            messages: list[Item] = []
+            messages: list[Message | bytes] = []
             error: Exception | None = None
             # [C1260] The bookmark is that of the very state which the function sees.
             async with state.at_rest():
@@ -198,7 +198,7 @@ class Transactor:
                 raise error
             return "", []
 
-    def _home(self, call: _Call, first: Item) -> int | None:
+    def _home(self, call: _Call, first: Message | bytes) -> int | None:
         """Return where a call writes, since a bookmark of many partitions costs more than a write."""
         producer = call.producer
         if not isinstance(producer, PartitionedProducer):
