@@ -29,6 +29,7 @@ class Serving:
         self.address = f"127.0.0.1:{free_port(count=2)}"
         self.http = f"127.0.0.1:{free_port()}"
         self.argv = [*COMMAND, *argv, "--http", self.http, "--json"]
+        self.options: dict[str, object] = {}  # for ``spawn``
         self._out, self._err = directory / f"{name}.out", directory / f"{name}.err"
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -44,7 +45,7 @@ class Serving:
     async def start(self) -> dict[str, object]:
         """Start it; the ready line."""
         self._out.write_bytes(b"")
-        self._process = spawn(self.argv, stdout=self._out, stderr=self._err)
+        self._process = spawn(self.argv, stdout=self._out, stderr=self._err, **self.options)
         async with asyncio.timeout(START_TIMEOUT_S):
             while "\n" not in self._out.read_text():
                 assert self._process.poll() is None, self.log

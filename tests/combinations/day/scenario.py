@@ -320,10 +320,8 @@ class Day:
         for found in self.shell.json("channel", "list", "--sizes"):
             if found["name"] in self.others:
                 continue
-            sent = self.sent[found["name"]]
-            expected = len(sent), sum(len(payload) for _, payload in sent)
-            # The command counts for a limited time, and says so if that was too short.
-            assert (found["messages"], found["bytes"]) == expected or not found["is_exact"]
+            # The count includes aborted messages and markers, until the archive has dropped them.
+            assert len(self.sent[found["name"]]) <= found["messages"] <= found["offsets"]
         assert TOPIC in self.shell.run("channel", "describe", TOPIC)
         assert Subscription.name in self.shell.run("subscription", "list", TOPIC)
         assert TOPIC in self.shell.run("group", "describe", Group.name)

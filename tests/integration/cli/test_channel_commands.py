@@ -10,8 +10,6 @@ import pytest
 from tests.integration.streaming_kit import up
 from tests.unit.cli.kit import Cli
 
-from woodpecker.cli.channel import sizes
-
 
 @pytest.fixture(scope="module")
 def cli(tmp_path_factory):
@@ -93,10 +91,7 @@ def test_messages_are_printed_by_a_template(cli, channel) -> None:
     assert re.fullmatch(rb"20[-\d]+T[\d:.]+Z\|\d+\|\|0\n", found)
 
 
-def test_a_count_that_runs_out_of_time_is_shown_as_a_lower_bound(cli, channel, monkeypatch) -> None:
-    monkeypatch.setattr(sizes, "COUNT_FOR_S", 0)
-    shown = cli.ok("channel", "list", "--prefix", channel, "--sizes")
-    assert re.search(rb"at least \d+ +at least \d+ B +at least 0\.\d", shown)
+def test_a_count_that_runs_out_of_time_is_shown_as_a_lower_bound(cli, channel) -> None:
     cli.ok("subscribe", channel, "audit", "--max", "9")
     shown = cli.ok("subscription", "describe", channel, "audit", "--count-for-s", "0")
     assert b"messages: at least 1, at least 1 B" in shown
@@ -104,9 +99,9 @@ def test_a_count_that_runs_out_of_time_is_shown_as_a_lower_bound(cli, channel, m
 
 def test_channels_are_listed_with_their_sizes(cli, channel) -> None:
     [found] = cli.json("channel", "list", "--prefix", channel, "--sizes")
-    assert (found["messages"], found["bytes"], found["messages_s"]) == (10, 10, 10 / 60)
+    assert (found["messages"], found["messages_s"]) == (10, 10 / 60)
     shown = cli.ok("channel", "list", "--prefix", channel, "--sizes")
-    assert re.search(rb"10 +10 B +0\.2 +%d B\n" % found["stored_bytes"], shown)
+    assert re.search(rb"10 +0\.2 +%d B\n" % found["stored_bytes"], shown)
     assert found["stored_bytes"] == cli.json("channel", "describe", channel)["stored_bytes"] >= 10
 
 

@@ -1,10 +1,12 @@
-"""`channel list --sizes` counts a channel that is too large to read by its offsets."""
+"""`channel list --sizes` takes its figures from the leaders' counters."""
 
 from __future__ import annotations
 
 import asyncio
 
 import pytest
+from tests.integration.access.access_kit import GRANTS, TOPIC, Secured
+from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import up
 from tests.unit.cli.kit import Cli
 
@@ -12,8 +14,9 @@ from woodpecker.base.security.credentials import Access
 from woodpecker.cli.channel import sizes
 from woodpecker.cli.common.output import bytes_text
 from woodpecker.cli.common.stream_session import work_with_admin
-from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.requests import replicas
+from woodpecker.streaming.client import read_points
+from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.requests import DeleteChannel, replicas
 
 
 @pytest.fixture(scope="module")
@@ -29,11 +32,6 @@ def cli(tmp_path_factory):
         service.cleanup()
 
 
-@pytest.fixture(autouse=True)
-def _no_time_to_read(monkeypatch):
-    monkeypatch.setattr(sizes, "COUNT_FOR_S", 0)
-
-
 def fill(cli, name, *options):
     cli.ok("channel", "create", name, *options)
     for _ in range(4):
@@ -41,16 +39,16 @@ def fill(cli, name, *options):
 
 
 def row_of(cli, name):
-    return " ".join(cli.ok("channel", "list", "--prefix", name, "--sizes").decode().split()[6:])
+    return " ".join(cli.ok("channel", "list", "--prefix", name, "--sizes").decode().split()[5:])
 
 
-def test_the_count_comes_from_the_offsets_and_one_size_is_shown(cli):
+def test_the_count_comes_from_the_offsets_and_one_size_is_shown(cli, monkeypatch):
+    monkeypatch.setattr(sizes, "with_streaming", None)
     fill(cli, "orders", "--partitions", "3")
     cli.ok("produce", "orders:0", "-m", "a")
     cli.ok("produce", "orders:2", "-m", "b")
     (found,) = cli.json("channel", "list", "--prefix", "orders", "--sizes")
-    assert (found["offsets"], found["is_exact"]) == (62, False)
-    assert found["messages"] < 62
+    assert (found["messages"], found["offsets"], found["messages_s"]) == (62, 62, 62 / 60)
     name, count, _rate, size = row_of(cli, "orders").split(maxsplit=3)
     assert (name, count, size) == ("orders", "62", bytes_text(found["stored_bytes"]))
 
@@ -78,15 +76,42 @@ def test_trimmed_messages_are_not_counted(cli):
     assert row_of(cli, "trimmed").startswith("trimmed 6 ")
 
 
-def test_compaction_makes_it_an_upper_bound(cli):
-    fill(cli, "latest", "--compact")
-    assert row_of(cli, "latest").startswith("latest at most 60 ")
+def test_a_channel_that_is_deleted_meanwhile_is_left_out(cli, monkeypatch):
+    async def delete_first(env, partitions, **options):
+        await ask_coordinator(env, DeleteChannel(name="brief", request="once"), "delete")
+        return await ask(env, partitions, **options)
+
+    for name in ("brief", "briefer"):
+        cli.ok("channel", "create", name, "--partitions", "2")
+    ask = read_points.existing_points
+    monkeypatch.setattr(read_points, "existing_points", delete_first)
+    assert row_of(cli, "brief") == "briefer 0 0.0 0 B"
 
 
-def test_a_client_that_is_not_told_the_ends_gets_a_lower_bound(cli, monkeypatch):
-    async def refuse(*_):
-        raise InvalidRequest("not served here")
+def test_users_get_the_sizes_of_the_channels_that_they_see(tmp_path, monkeypatch):
+    service = Secured(tmp_path)
+    try:
+        asyncio.run(service.start({user: GRANTS[user] for user in ("write", "shop", "nobody")}))
+        found = {}
+        for user, key in service.keys.items():
+            monkeypatch.setenv("WOODPECKER_KEY", key)
+            listed = Cli(service.store).json("channel", "list", "--sizes")
+            found[user] = {one["name"]: one["messages"] for one in listed}
+    finally:
+        service.process.cleanup()
+    assert found == {"write": {TOPIC: 3}, "shop": {"shop": 3}, "nobody": {}}
 
-    fill(cli, "hidden")
-    monkeypatch.setattr(sizes, "_ends", refuse)
-    assert row_of(cli, "hidden").startswith("hidden at least ")
+
+def test_the_channels_of_the_previous_release_are_read(tmp_path, monkeypatch):
+    service = up(tmp_path)
+    service.options["env"] = released_env()
+    try:
+        asyncio.run(service.start())
+        cli = Cli(str(tmp_path / "store"))
+        fill(cli, "orders", "--partitions", "3")
+        monkeypatch.setattr(sizes, "READ_FOR_S", 60)
+        assert row_of(cli, "orders").startswith("orders 60 1.0 ")
+        monkeypatch.setattr(sizes, "READ_FOR_S", 0)
+        assert row_of(cli, "orders").startswith("orders at least ")
+    finally:
+        service.cleanup()

@@ -424,8 +424,9 @@ _DONE = requests.Done()
 EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     *work_samples.EXCHANGES,
     (
-        requests.GetReadPoint(pchannel="p0", vcid=5),
+        requests.GetReadPoint(pchannel="p0", vcid=5, with_counts=True),
         requests.ReadPoint(
+            counts=requests.MessageCounts(messages=3, offsets=4, recent=1),
             position=PLACE,
             read_bytes=9,
             own_bytes=3,

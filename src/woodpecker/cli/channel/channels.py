@@ -13,7 +13,7 @@ import typer
 from woodpecker.base.host.local_paths import read_small
 from woodpecker.base.text import decode_text, lines_of_text, one_line
 from woodpecker.cli.channel import policy
-from woodpecker.cli.channel.sizes import print_sizes, read_points
+from woodpecker.cli.channel.sizes import print_sizes
 from woodpecker.cli.common import confirming
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import CommandGroup
@@ -240,7 +240,7 @@ def list_channels(
         bool,
         typer.Option(
             "--sizes",
-            help="Also show messages, size and rate. A channel that takes more than a second to read is counted by its offsets.",
+            help="Also show messages, rate and size.",
         ),
     ] = False,
 ) -> None:
@@ -308,14 +308,17 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
 
     async def work(admin: AdminClient) -> dict[str, Any]:
         from woodpecker.kafka.topics.topic_settings import caveats_of
+        from woodpecker.streaming.client.locating import partitions_of
         from woodpecker.streaming.client.policy import compaction_of
+        from woodpecker.streaming.client.read_points import read_points
         from woodpecker.streaming.core.channels.protection import is_protected
         from woodpecker.streaming.core.mirror.source import source_of
         from woodpecker.streaming.requests import ListCursors
 
         info = await admin.channel(name)
         what = f"describe channel {name!r}"
-        parts, (first, *others) = await read_points(admin, info, what)
+        parts = await partitions_of(admin.environment, info)
+        first, *others = await read_points(admin.environment, parts)
         cursors = ListCursors(pchannel=info.pchannel, vcid=info.vcid)
         listed = await admin.ask_owner(info.pchannel, cursors, what)
         replicas = None if info.topic else await _replicas_of(admin.environment, name)

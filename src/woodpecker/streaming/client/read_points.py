@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from woodpecker.base.runtime.waves import in_pool
+from woodpecker.errors import NotFound
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.connection.routing import Route
 from woodpecker.streaming.client.environment import Environment
@@ -17,20 +18,43 @@ from woodpecker.streaming.requests.partitions import MOST_READ_POINTS
 REQUESTS_AT_ONCE = 64
 
 
-async def read_point(env: Environment, info: Channel, *, spent_ms: float = 0) -> ReadPoint:
+async def read_point(
+    env: Environment, info: Channel, *, with_counts: bool = False, spent_ms: float = 0
+) -> ReadPoint:
     """Ask the leader of a partition how far it has acknowledged.
 
     Raises: Unavailable, NotFound, Closed.
     """
-    request, what = _request(env, info), f"read point of channel {info.name!r}"
+    request = GetReadPoint(pchannel=info.pchannel, vcid=info.vcid, with_counts=with_counts)
+    what = f"read point of channel {info.name!r}"
     return await ask_owner(env, request.pchannel, request, what, spent_ms=spent_ms)
 
 
-async def read_points(env: Environment, partitions: Sequence[Channel]) -> list[ReadPoint]:
-    """Return a read point for each partition. Raises: as ``read_point``.
+async def read_points(
+    env: Environment, partitions: Sequence[Channel], *, with_counts: bool = False
+) -> list[ReadPoint]:
+    """Return a read point for each partition. Raises: as ``read_point``."""
+    found = await _gathered(env, partitions, with_counts=with_counts, skipped=())
+    return [found[info.vcid] for info in partitions]
 
-    Each member is asked once. Whatever it leaves out is asked for singly, which follows a moved or
-    split log, and finds the reason for a refusal.
+
+async def existing_points(
+    env: Environment, partitions: Sequence[Channel], *, with_counts: bool
+) -> dict[int, ReadPoint]:
+    """Do the same by vcid, and leave out the partitions that were deleted."""
+    return await _gathered(env, partitions, with_counts=with_counts, skipped=(NotFound,))
+
+
+async def _gathered(
+    env: Environment,
+    partitions: Sequence[Channel],
+    *,
+    with_counts: bool,
+    skipped: tuple[type[Exception], ...],
+) -> dict[int, ReadPoint]:
+    """Ask each member once, and then singly for whatever it has left out.
+
+    A single request follows a moved or split log, and finds the reason for a refusal.
     """
     began_ms, found = env.runtime.monotonic_ms(), dict[int, ReadPoint]()
 
@@ -42,34 +66,32 @@ async def read_points(env: Environment, partitions: Sequence[Channel]) -> list[R
     if len(partitions) > 1 and not env.routing.is_closed:
         with suppress(TimeoutError):
             async with asyncio.timeout(env.timeout_ms / 1000):
-                await in_pool(ask, await _by_member(env, partitions), REQUESTS_AT_ONCE)
+                requests = await _by_member(env, partitions, with_counts=with_counts)
+                await in_pool(ask, requests, REQUESTS_AT_ONCE)
     spent_ms = env.runtime.monotonic_ms() - began_ms
 
     async def ask_singly(info: Channel) -> None:
-        found[info.vcid] = await read_point(env, info, spent_ms=spent_ms)
+        with suppress(*skipped):
+            point = await read_point(env, info, with_counts=with_counts, spent_ms=spent_ms)
+            found[info.vcid] = point
 
     if missing := [info for info in partitions if info.vcid not in found]:
         await in_pool(ask_singly, missing, REQUESTS_AT_ONCE)
-    return [found[info.vcid] for info in partitions]
+    return found
 
 
 async def _by_member(
-    env: Environment, partitions: Sequence[Channel]
+    env: Environment, partitions: Sequence[Channel], *, with_counts: bool
 ) -> list[tuple[str, GetReadPoints]]:
     """Return the requests with their addresses, once each log has a leader."""
     asked: dict[str, list[GetReadPoint]] = {}
     for info in partitions:
-        request = _request(env, info)
-        if (owner := env.routing.owner(request.pchannel)) is None:
-            owner = await Route(env.routing, env.runtime, info.pchannel, info.vcid).next()
-            request = _request(env, info)
+        owner = env.routing.owner(env.routing.holder(info.pchannel, info.vcid))
+        owner = owner or await Route(env.routing, env.runtime, info.pchannel, info.vcid).next()
+        request = GetReadPoint(pchannel=owner.pchannel, vcid=info.vcid, with_counts=with_counts)
         asked.setdefault(owner.address, []).append(request)
     return [
         (address, GetReadPoints(partitions=requests[at : at + MOST_READ_POINTS]))
         for address, requests in asked.items()
         for at in range(0, len(requests), MOST_READ_POINTS)
     ]
-
-
-def _request(env: Environment, info: Channel) -> GetReadPoint:
-    return GetReadPoint(pchannel=env.routing.holder(info.pchannel, info.vcid), vcid=info.vcid)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from woodpecker.base.runtime.waves import together
+from woodpecker.base.runtime.waves import in_pool, together
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.refusals import Refused
@@ -19,9 +19,12 @@ from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.journal_proofs import prove_read_point
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.starting import invalid
+from woodpecker.streaming.node.read.counts import count_messages
 from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.requests import GetReadPoint, GetReadPoints, ReadPoint, ReadPoints
 from woodpecker.streaming.requests.partitions import MOST_READ_POINTS
+
+COUNTED_AT_ONCE = 16
 
 
 async def read_point(leader: PchannelLeader, request: GetReadPoint) -> ReadPoint:
@@ -55,11 +58,15 @@ async def read_points(
 
 async def _of_log(leader: PchannelLeader, requests: Sequence[GetReadPoint]) -> dict[int, ReadPoint]:
     authorizer, points = ChannelAuthorizer(leader.context.authorizer), {}
-    for request in requests:
+
+    async def add(request: GetReadPoint) -> None:
         with suppress(Refused):
             await authorizer.look_up(leader.context.catalog, leader.sequencer.fold, request.vcid)
             authorizer.check(request, leader.sequencer.fold)
             points[request.vcid] = await _unproven(leader, request)
+
+    # Counts may wait for the store. Without them, a task for each would only cost time.
+    await in_pool(add, requests, COUNTED_AT_ONCE if requests[0].with_counts else 1)
     if points:
         await prove_read_point(leader)
     return points
@@ -67,6 +74,7 @@ async def _of_log(leader: PchannelLeader, requests: Sequence[GetReadPoint]) -> d
 
 async def _unproven(leader: PchannelLeader, request: GetReadPoint) -> ReadPoint:
     vcid = request.vcid
+    counts = await count_messages(leader, vcid) if request.with_counts else None
     channel = await channel_of(leader, vcid)
     position = leader.position
     stable = await stable_position(leader, vcid)
@@ -88,4 +96,5 @@ async def _unproven(leader: PchannelLeader, request: GetReadPoint) -> ReadPoint:
         clean_end=Position(archive.slices[clean - 1].end_seq) if clean else None,
         originals=leader.history.originals_of(vcid),
         cuts=[cut for cut in fold.growths.of(vcid) if cut.seq < position.seq],
+        counts=counts,
     )

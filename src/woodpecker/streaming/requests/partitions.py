@@ -12,6 +12,7 @@ from woodpecker.streaming.requests.base import Done, Request
 from woodpecker.streaming.requests.holds import ReplicaHold
 
 MOST_READ_POINTS = 256  # of one request
+RECENT_S = 60
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,6 +21,22 @@ class GetReadPoint(Request["ReadPoint"]):
 
     pchannel: str
     vcid: int
+    with_counts: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MessageCounts:
+    """What a partition keeps, by its counters.
+
+    Attributes:
+        offsets: from its start to its end. Markers, aborted messages and gaps take offsets too.
+        messages: the same, without those that the archive is known to lack.
+        recent: the offsets that it got within ``RECENT_S``.
+    """
+
+    messages: int = 0
+    offsets: int = 0
+    recent: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +61,7 @@ class ReadPoint:
     # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
     originals: dict[int, int] = field(default_factory=dict)
     cuts: Sequence[GrowthCut] = ()  # those before ``position``
+    counts: MessageCounts | None = None  # only if they were asked for
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -520,15 +520,27 @@ class WorkDown(_message.Message):
     def __init__(self, work_ready: _Optional[_Union[_work_pb2.WorkReady, _Mapping]] = ..., joined: _Optional[_Union[_work_pb2.Joined, _Mapping]] = ..., jobs: _Optional[_Union[_work_pb2.Jobs, _Mapping]] = ..., settled: _Optional[_Union[_work_pb2.Settled, _Mapping]] = ..., worker_ended: _Optional[_Union[_work_pb2.WorkerEnded, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., running_noted: _Optional[_Union[_work_pb2.RunningNoted, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class GetReadPointRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid")
+    __slots__ = ("pchannel", "vcid", "with_counts")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
+    WITH_COUNTS_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
+    with_counts: bool
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., with_counts: bool = ...) -> None: ...
+
+class MessageCounts(_message.Message):
+    __slots__ = ("messages", "offsets", "recent")
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    RECENT_FIELD_NUMBER: _ClassVar[int]
+    messages: int
+    offsets: int
+    recent: int
+    def __init__(self, messages: _Optional[int] = ..., offsets: _Optional[int] = ..., recent: _Optional[int] = ...) -> None: ...
 
 class ReadPoint(_message.Message):
-    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end", "clean_end", "originals", "cuts")
+    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end", "clean_end", "originals", "cuts", "counts")
     class OriginalsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -547,6 +559,7 @@ class ReadPoint(_message.Message):
     CLEAN_END_FIELD_NUMBER: _ClassVar[int]
     ORIGINALS_FIELD_NUMBER: _ClassVar[int]
     CUTS_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
     position: _values_pb2.Position
     read_bytes: int
     own_bytes: int
@@ -558,7 +571,8 @@ class ReadPoint(_message.Message):
     clean_end: _values_pb2.Position
     originals: _containers.ScalarMap[int, int]
     cuts: _containers.RepeatedCompositeFieldContainer[_values_pb2.GrowthCut]
-    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ...) -> None: ...
+    counts: MessageCounts
+    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ..., counts: _Optional[_Union[MessageCounts, _Mapping]] = ...) -> None: ...
 
 class GetReadPointsRequest(_message.Message):
     __slots__ = ("partitions",)

@@ -52,6 +52,12 @@ class Archive(Struct, frozen=True, array_like=True):
         """Return the number of the first slice with a message at ``offset`` or later."""
         return bisect_right(self.slices, offset, key=_END_OFFSET)
 
+    def messages_between(self, first: int, end: int) -> int:
+        """Return the most messages that a channel has from an offset up to its end."""
+        slices = self.slices[self.at_offset(first) :]
+        archived = sum([min(one.messages, one.end_offset - first) for one in slices])
+        return archived + max(0, end - max(first, self.end_offset))
+
     def at_tick(self, tick: int) -> int:
         """Return the number of the first slice with a message at ``tick`` or later."""
         return bisect_left(self.slices, tick, key=attrgetter("last_tick"))

@@ -204,14 +204,19 @@ def held(serving: Serving, vcid: int, expiry: Expiry, now_us: int) -> Expiry:
 
 async def _first_kept(serving: Serving, vcid: int, expiry: Expiry, cutoff: Cutoff) -> Position:
     """Return the position of the first message that ``expiry`` does not cover."""
-    search = partial(_shared_search, cutoff) if expiry.tick == cutoff.tick else seq_at
-    aged = Position(await channel_seq_at(serving, vcid, expiry.tick, search))
+    shared = cutoff if expiry.tick == cutoff.tick else Cutoff(expiry.tick)
+    aged = Position(await seq_at_cutoff(serving, vcid, shared))
     needed = min(aged, Position(expiry.held_seq, expiry.held_index))
     if needed < aged:
         needed = await position_at(serving, vcid, await offset_at(serving, vcid, needed))
     if expiry.held_offset < serving.sequencer.acked_offset(vcid):
         needed = min(needed, await position_at(serving, vcid, expiry.held_offset))
     return min(aged, needed)
+
+
+async def seq_at_cutoff(serving: Serving, vcid: int, cutoff: Cutoff) -> int:
+    """Return ``channel_seq_at`` for a cutoff, whose channels share one search of the log."""
+    return await channel_seq_at(serving, vcid, cutoff.tick, partial(_shared_search, cutoff))
 
 
 async def _shared_search(cutoff: Cutoff, serving: Serving, tick: int) -> int:
