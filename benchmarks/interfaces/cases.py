@@ -20,6 +20,7 @@ TASK_SWITCH = "each message wakes a task, and a batch has at most one of each ta
 EACH_PARSED = "each message is parsed as JSON"
 # The ways of one job are siblings.
 WRITE, WRITE_EACH, READ, WORK = "write", "write and wait for each", "read", "work off a queue"
+ASK = "ask"  # these have no siblings, and fill their channels themselves
 
 
 class Shape(NamedTuple):

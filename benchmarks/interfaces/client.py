@@ -11,8 +11,8 @@ from collections import Counter
 from itertools import count as numbers
 
 # They register their ways.
-from benchmarks.interfaces import channels, commands, logs, protocols, queues, tables  # noqa: F401
-from benchmarks.interfaces.cases import READ, WAYS, WORK, Cost, Run, Server, Shape
+from benchmarks.interfaces import channels, commands, logs, points, protocols, queues, tables  # noqa: F401
+from benchmarks.interfaces.cases import ASK, READ, WAYS, WORK, Cost, Run, Server, Shape
 
 import woodpecker as wp
 
@@ -31,6 +31,11 @@ class Client:
         The first and smallest run warms up. A command always gets all messages. Without
         ``counts_start``, what it spends on a single one is deducted.
         """
+        if way.job == ASK:
+            run = self._empty(shape, 0)
+            run.count = most
+            self._call(way, run)
+            return _cost(run.spent, most)
         least, second, *others = (max(1, most // step) for step in STEPS)
         if way.api == "command":
             # With one partition, because the other ways too pay for opening more.

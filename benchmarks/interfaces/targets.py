@@ -12,12 +12,16 @@ LIMIT_S = 2.5
 
 
 class Target(NamedTuple):
-    """``case`` may take ``most`` times as long as ``beside``, or without that, as in the release."""
+    """``case`` may take ``most`` times as long as ``beside``, or without that, as in the release.
+
+    With ``is_in_seconds``, all its messages may take ``most`` seconds.
+    """
 
     case: Case
     most: float
     beside: Case | None = None
     messages: int = 100_000
+    is_in_seconds: bool = False
 
 
 APPEND = Case("woodpecker append", Shape(extras="bare", partitions=0))
@@ -33,6 +37,9 @@ TARGETS = {
     ),
     "produce": Target(Case("woodpecker produce", Shape(extras="bare")), 3, APPEND),
     "key-from": Target(Case("woodpecker produce --key-from"), 3, APPEND),
+    "replica-catch-up": Target(Case("a replica's catch_up"), 2, Case("a lone write"), 500),
+    "consumer-catch-up": Target(Case("a consumer's catch_up"), 2, Case("a lone write"), 500),
+    "sizes": Target(Case("woodpecker channel list --sizes"), 1, None, 2_000_000, True),
 }
 
 
@@ -69,6 +76,8 @@ def _judge(name, target, costs, release):
         other = costs[target.beside, label] if target.beside else costs[target.case, release]
         return own.wall / max(other.wall, 1e-3), own.cpu / max(other.cpu, 1e-3)
 
+    if target.is_in_seconds:
+        return _judge_seconds(name, target, costs)
     if not target.beside and release == "none":
         return True
     wall, cpu = times("this tree")
@@ -78,3 +87,15 @@ def _judge(name, target, costs, release):
         text += f"; {times(release)[0]:.2f} in {release}"
     print("ok    " if wall <= target.most else "MISSED", text)
     return wall <= target.most
+
+
+def _judge_seconds(name, target, costs):
+    seconds = {
+        label: cost.wall * cost.count / 1e6
+        for (case, label), cost in costs.items()
+        if case == target.case
+    }
+    is_met = seconds["this tree"] <= target.most
+    text = ", ".join(f"{spent:.2f} s in {label}" for label, spent in seconds.items())
+    print("ok    " if is_met else "MISSED", f"{name}: {text}; target {target.most} s")
+    return is_met

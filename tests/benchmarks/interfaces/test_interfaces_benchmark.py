@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from benchmarks.interfaces import matrix, targets
-from benchmarks.interfaces.cases import Cost
+from benchmarks.interfaces.cases import ASK, Cost
 from benchmarks.interfaces.client import WAYS
 from tests.kit.rig.run import TIED
 from tests.processes import clean_env
@@ -58,7 +58,8 @@ def test_some_ways_of_each_job():
 @pytest.mark.slow
 def test_every_way():
     shapes = "180,keys,2", "180,bare,1", "1000,bare,0"
-    assert ways_in(measured("--all", "--shapes", *shapes)) == set(WAYS)
+    siblings = {name for name, way in WAYS.items() if way.job != ASK}
+    assert ways_in(measured("--all", "--shapes", *shapes)) == siblings
 
 
 @pytest.mark.slow
