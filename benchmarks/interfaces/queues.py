@@ -5,6 +5,7 @@ from uuid import uuid4
 from benchmarks.interfaces.cases import WORK, way
 
 BATCH = 500
+TO_A_THREAD = "each job is handed to a thread and back"
 
 
 def _queue(channel):
@@ -81,7 +82,7 @@ async def run_coroutines(run, channel):
     return seen
 
 
-@way("run in threads", WORK, "asyncio")
+@way("run in threads", WORK, "asyncio", reason=TO_A_THREAD)
 async def run_in_threads(run, channel):
     seen = []
     with run.timed():
