@@ -1,11 +1,11 @@
-"""Counts the bytecodes that a server's event loop runs for each small request.
+"""Counts the bytecodes of a server for each small request, and of a client for each message.
 
 Timings are too noisy to show a small loss, but these counts repeat within a few percent, even on a
 busy machine. The command fails if one is well above its last measured figure. It needs Python 3.11,
 because other versions have other bytecodes.
 
 ``--functions 30`` shows where the bytecodes go. If a change is worth more than the 15% that are
-allowed, enter the new figures in ``MEASURED``.
+allowed, enter the new figures in ``MEASURED``, here or in ``loops.py``.
 
 The counts are only an alarm, because they miss all work that is done in C. Never remove a check or
 copy a rule to lower them. Keep a shortcut only if it saves CPU time, and give it a test that
@@ -20,7 +20,7 @@ from collections import Counter
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.counts import loads
+from benchmarks.counts import loads, loops
 from benchmarks.counts.server import counted_server
 
 SAMPLES = 8
@@ -55,15 +55,32 @@ def check(names, *, has_users, functions):
             title, load, repeats = LOADS[name]
             with load(server, producer) as work:
                 counts = cheapest(server, work, repeats)
-            total, measured = counts.total(), MEASURED[name][has_users]
-            is_ok = total <= measured * (1 + SLACK)
-            is_within &= is_ok
-            verdict, change = "ok" if is_ok else "TOO MANY", total / measured - 1
             title = f"{title}, with users and quotas" if has_users else title
-            print(f"{verdict:<9}{title:<52}{total:>7,.0f}{change:>+6.0%}", flush=True)
-            for function, count in counts.most_common(functions):
-                print(f"{count:>15,.1f}  {function}")
+            is_within &= report(title, counts, MEASURED[name][has_users], functions)
     return is_within
+
+
+def check_loops(names, *, functions):
+    """Like ``check``, for the loops of a client."""
+    is_within = True
+    with (
+        TemporaryDirectory() as folder,
+        counted_server(Path(folder), has_users=False) as server,
+        loops.counting(server, folder) as count,
+    ):
+        for name in names:
+            is_within &= report(f"client: {name}", count(name), loops.MEASURED[name], functions)
+    return is_within
+
+
+def report(title, counts, measured, functions):
+    total = counts.total()
+    is_ok = total <= measured * (1 + SLACK)
+    verdict, change = "ok" if is_ok else "TOO MANY", total / measured - 1
+    print(f"{verdict:<9}{title:<52}{total:>7,.0f}{change:>+6.0%}", flush=True)
+    for function, count in counts.most_common(functions):
+        print(f"{count:>15,.1f}  {function}")
+    return is_ok
 
 
 def main():
@@ -72,7 +89,9 @@ def main():
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--only", action="append", choices=LOADS, help="count only this load")
+    parser.add_argument(
+        "--only", action="append", choices=[*LOADS, *loops.MEASURED], help="count only this load"
+    )
     parser.add_argument("--users", choices=("no", "yes"), help="count only without or with users")
     parser.add_argument(
         "--functions", type=int, default=0, metavar="N", help="list the N most costly functions"
@@ -81,8 +100,15 @@ def main():
     if sys.version_info[:2] != (3, 11):
         parser.error("the figures hold for Python 3.11: run `make clean` and use PYTHON=python3.11")
     kinds = [options.users == "yes"] if options.users else [False, True]
-    names = options.only or list(LOADS)
-    results = [check(names, has_users=kind, functions=options.functions) for kind in kinds]
+    requests, ways = (
+        [name for name in known if name in (options.only or known)]
+        for known in (LOADS, loops.MEASURED)
+    )
+    results, functions = [], options.functions
+    if requests:
+        results += [check(requests, has_users=kind, functions=functions) for kind in kinds]
+    if ways and False in kinds:
+        results.append(check_loops(ways, functions=functions))
     return 0 if all(results) else 1
 
 

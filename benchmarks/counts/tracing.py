@@ -22,6 +22,10 @@ class Function:
     def __init__(self, code):
         self.code, self.count = code, 0
 
+    @property
+    def name(self):
+        return f"{self.code.co_filename.rpartition('/woodpecker/')[2]} {self.code.co_qualname}"
+
     def on_step(self, _frame, event, _):
         self.count += event == "opcode"
         return self.on_step
@@ -39,10 +43,8 @@ def main(report: Path, arguments: list[str]) -> None:
     def write():
         by_task = defaultdict(Counter)
         for (task, _), one in counts.items():
-            file = one.code.co_filename
-            if file != __file__:
-                name = f"{file.rpartition('/woodpecker/')[2]} {one.code.co_qualname}"
-                by_task[re.sub(r"\d+", "N", task)][name] += one.count
+            if one.code.co_filename != __file__:
+                by_task[re.sub(r"\d+", "N", task)][one.name] += one.count
         draft = report.with_suffix(".new")
         draft.write_text(json.dumps(by_task))
         draft.rename(report)

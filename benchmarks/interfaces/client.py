@@ -20,8 +20,8 @@ STEPS = (64, 16, 4, 1)
 
 
 class Client:
-    def __init__(self, server):
-        self.server = server
+    def __init__(self, server, new_run=Run):
+        self.server, self.new_run = server, new_run
         self.names = (f"case-{number}" for number in numbers())
         self.filled = {}  # the names of the channels and logs for readers
 
@@ -90,7 +90,7 @@ class Client:
         return api.connect(self.server.store)
 
     def _empty(self, shape, count):
-        run = Run(self.server, shape, count, next(self.names))
+        run = self.new_run(self.server, shape, count, next(self.names))
         with self._connected(run) as client:
             if shape.partitions:
                 client.create_channel(run.name, partitions=shape.partitions)
@@ -103,7 +103,7 @@ class Client:
             run = self._empty(shape, count)
             self._call(WAYS[writer], run)
             self.filled[writer, shape, count] = run.name
-        return Run(self.server, shape, count, self.filled[writer, shape, count])
+        return self.new_run(self.server, shape, count, self.filled[writer, shape, count])
 
     def _check_and_delete(self, run):
         with self._connected(run) as client:
