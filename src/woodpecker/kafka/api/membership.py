@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from itertools import count
 from typing import TypeVar
 
 from woodpecker.base.runtime.scheduler import Kind
@@ -83,7 +82,8 @@ async def _find_patiently(
         text = f"coordinators of type {request.key_type} are not supported"
         context.warn_of("FindCoordinator", Error.INVALID_REQUEST, text)
         return FindCoordinatorResponse(error_code=Error.INVALID_REQUEST, error_message=text)
-    for attempt in count():
+    pause_ms = 0.0
+    while True:
         answer = await _find_home(context, request)
         is_missing = answer.error_code == Error.COORDINATOR_NOT_AVAILABLE
         if request.key_type == GROUP:
@@ -94,7 +94,8 @@ async def _find_patiently(
             return answer
         if (left_ms := until_ms - context.runtime.monotonic_ms()) <= 0:
             break
-        await context.wait_for_map(min(LOOK_MS * (attempt + 1), left_ms))
+        pause_ms += LOOK_MS
+        await context.wait_for_map(min(pause_ms, left_ms))
         await context.scheduler.turn(Kind.METADATA, REQUEST_US)
     if request.key_type == TRANSACTION:
         # franz-go would fail all buffered records at that error. This broker names itself instead,
