@@ -115,6 +115,15 @@ def counted(count: int, what: str) -> str:
     return f"{count} {what}{'es' if what.endswith(('ch', 's')) else 's'}"
 
 
+def bytes_text(count: float) -> str:
+    """A size for people."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if count < 1024:
+            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
+        count /= 1024
+    return f"{count:.1f} TiB"
+
+
 def first_few(items: Collection[str], shown: int = 3, separator: str = ", ") -> str:
     """Join the first items, and count the others. A sequence keeps its order, and a set is sorted."""
     ordered = items if isinstance(items, Sequence) else sorted(items)

@@ -441,6 +441,7 @@ class PchannelStatus:
     disk: DiskStatus | None = None  # None in a bucket, and from older versions
     holders: Sequence[RetentionHolder] = ()  # the few that hold back the most
     unadopted: int = 0  # the subscriptions that still hold messages for replicas of 0.6.0
+    with_dead_letters: Sequence[str] = ()  # a partition of each of the first few such channels
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -106,6 +106,7 @@ STATUS = frames.PchannelStatus(
     slowed_count=3,
     slowed_bytes_s=1 << 20,
     slowed_by_disk=True,
+    with_dead_letters=["jobs:1"],
     holders=[
         frames.RetentionHolder(channel="orders", subscription="mailer", size_bytes=6, replica="r")
     ],
@@ -665,6 +666,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             retention_age_s=0,
             attributes=(("team", "b"),),
             without=("owner",),
+            vcid=5,
             compact=False,
             retention_bytes=0,
             default_retention=True,

@@ -106,6 +106,15 @@ Mode = Annotated[
 ForcedGrowth = Annotated[
     bool, typer.Option("--force", help="Add the partitions even if a queue is ordered by key.")
 ]
+IfNumber = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        metavar="N",
+        help="Treat the channel as missing unless `channel list` shows this number for it. A "
+        "channel that is deleted and created again gets a new one.",
+    ),
+]
 Attributes = Annotated[
     list[str] | None,
     typer.Option(metavar="KEY=TEXT", help="Set an attribute and keep the others. Can be repeated."),
@@ -437,6 +446,7 @@ def alter(
     delete_retention_ms: policy.DeleteRetention = None,
     protected: Protected = None,
     force: ForcedGrowth = False,
+    if_number: IfNumber = None,
 ) -> None:
     """Change the settings of a channel.
 
@@ -468,6 +478,7 @@ def alter(
             retention_bytes=retention_bytes,
             protected=protected,
             force=force,
+            if_vcid=if_number,
         )
         facts = {field: getattr(channel, field) for field in ALTERED}
         if channel.settings_withheld:
@@ -501,6 +512,7 @@ def delete(
     missing_ok: Annotated[
         bool, typer.Option("--missing-ok", help="Succeed if the channel does not exist.")
     ] = False,
+    if_number: IfNumber = None,
 ) -> None:
     """Delete a channel with all its messages, subscriptions and replicas' snapshots."""
     session: Session = ctx.obj
@@ -515,7 +527,7 @@ def delete(
 
     async def work(client: StreamingClient) -> None:
         try:
-            await client.delete_channel(name)
+            await client.delete_channel(name, if_vcid=if_number)
         except NotFound:
             if not missing_ok:
                 raise

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 
+from woodpecker.base.text import bytes_text as bytes_text  # noqa: PLC0414  as is counted
 from woodpecker.base.text import counted as counted  # noqa: PLC0414  commands take it from here
 from woodpecker.base.text import one_line, visible
 from woodpecker.cli.common.tables import table_lines
@@ -53,15 +54,6 @@ def print_facts(facts: Mapping[str, object]) -> None:
 
 def _cell(value: object) -> str:
     return "" if value is None else visible(str(value))
-
-
-def bytes_text(count: float) -> str:
-    """A size for people."""
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if count < 1024:
-            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
-        count /= 1024
-    return f"{count:.1f} TiB"
 
 
 def seqs_text(first_seq: int, next_seq: int) -> str:

@@ -270,7 +270,8 @@ async def _check_change(
         case requests.ChangeChannel(partitions=count):
             if count is not None:
                 await _check(authorizer, Action.ADD_PARTITIONS, name, ask)
-            if count is None or request != requests.ChangeChannel(name=name, partitions=count):
+            growth = requests.ChangeChannel(name=name, partitions=count, vcid=request.vcid)
+            if count is None or request != growth:
                 await _check(authorizer, Action.CONFIGURE, name, ask)
 
 

@@ -298,6 +298,7 @@ class StreamingClient:
         retention_bytes: int | None = None,
         protected: bool | None = None,
         force: bool = False,
+        if_vcid: int | None = None,
     ) -> Channel:
         """Change the given options of a channel, and return a new handle to it.
 
@@ -313,6 +314,8 @@ class StreamingClient:
             protected: Turn the protection against deleting the channel on or off.
             force: Add the partitions even if a queue is ordered by key. A key's new jobs may then
                 run before its waiting ones.
+            if_vcid: Treat the channel as missing unless this is its ``vcid``. A channel that is
+                deleted and created again gets a new one.
         Raises:
             InvalidRequest: An option is invalid, or a queue is ordered by key.
             NotFound: There is no such channel.
@@ -334,6 +337,7 @@ class StreamingClient:
             retention_bytes=checked_amount("retention_bytes", retention_bytes),
             activate=tuple(settings),
             force=force is True,
+            vcid=_vcid(if_vcid),
         )
         announcements = self._layouts.announcements
         try:
@@ -380,8 +384,12 @@ class StreamingClient:
         self._check()
         return await describe_replicas(self._env)
 
-    async def delete_channel(self, name: str, *, missing_ok: bool = False) -> None:
+    async def delete_channel(
+        self, name: str, *, missing_ok: bool = False, if_vcid: int | None = None
+    ) -> None:
         """Delete a channel with all its messages, transactions, subscriptions and snapshots.
+
+        ``if_vcid`` works as in ``alter_channel``.
 
         Raises:
             NotFound: There is no such channel, and ``missing_ok`` is false.
@@ -391,7 +399,7 @@ class StreamingClient:
                 ``missing_ok=True``.
         """
         self._check()
-        request = DeleteChannel(name=name, request=self._env.runtime.token())
+        request = DeleteChannel(name=name, request=self._env.runtime.token(), vcid=_vcid(if_vcid))
         try:
             await ask_coordinator(self._env, request, f"delete channel {name!r}", changes=True)
         except NotFound:
@@ -469,6 +477,15 @@ def _age(seconds: object) -> int | None:
     if not isinstance(seconds, int) or isinstance(seconds, bool) or not 1 <= seconds < 1 << 40:
         raise InvalidRequest(f"retention_age_s={seconds!r}: whole seconds, at least 1, or None")
     return seconds
+
+
+def _vcid(vcid: object) -> int:
+    """Return 0, which matches any channel, only for None. Raises: InvalidRequest."""
+    if vcid is None:
+        return 0
+    if not isinstance(vcid, int) or isinstance(vcid, bool) or not 1 <= vcid < 1 << 63:
+        raise InvalidRequest(f"if_vcid={vcid!r}: give the vcid of a channel, or None")
+    return vcid
 
 
 def _texts(attributes: Mapping[str, str]) -> tuple[tuple[str, str], ...]:

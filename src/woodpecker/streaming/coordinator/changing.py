@@ -236,6 +236,8 @@ class Changes:
             raise no_channel(request.name)
         if record.topic:
             raise is_partition(record)
+        if request.vcid not in (0, record.vcid):
+            raise other_channel(record, request.vcid)
         # An old record could bring back a shorter retention [C456].
         await self._stamps.check(needs_bucket=False, may_delete=True)
         request = as_settings(request, record)
@@ -451,6 +453,17 @@ def no_channel(name: str) -> Refused:
     text = f"there is no channel {name!r}; `woodpecker channel list` lists the existing ones"
     if topic := topic_if_first(name):
         text += f". A partition cannot be changed or deleted by itself, so use the name {topic!r}"
+    return Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text))
+
+
+def other_channel(record: VchannelRecord, vcid: int) -> Refused:
+    """The refusal for a request that was meant for an earlier channel of this name."""
+    if record.state is not Life.ACTIVE:
+        return no_channel(record.name)
+    text = (
+        f"channel {record.name!r} has the number {record.vcid}, not {vcid}, so it may have been "
+        "deleted and created again; nothing was changed"
+    )
     return Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text))
 
 

@@ -17,7 +17,12 @@ from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
-from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_channel
+from woodpecker.streaming.coordinator.changing import (
+    Changes,
+    is_partition,
+    no_channel,
+    other_channel,
+)
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
 from woodpecker.streaming.coordinator.jobs import Jobs
@@ -356,7 +361,7 @@ class ChannelManager:
             await self._finish(request.name, seen)
             return Done()
         if request.vcid not in (0, seen.record.vcid):
-            raise no_channel(request.name)
+            raise other_channel(seen.record, request.vcid)
         await self._stamps.check(needs_bucket=False, may_delete=True)
         await self._delete(seen.record, request.request, seen)
         await self._stamps.stamp_if_possible()

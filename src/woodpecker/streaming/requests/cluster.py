@@ -175,6 +175,7 @@ class ChangeChannel(Request["Channel"]):
     activate: tuple[str, ...] = ()  # as in CreateChannel
     default_retention: bool = False  # as in CreateChannel
     force: bool = False  # add the partitions even under a queue that is ordered by key
+    vcid: int = 0  # as in DeleteChannel
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

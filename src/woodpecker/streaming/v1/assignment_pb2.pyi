@@ -236,7 +236,7 @@ class CreateChannelRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., exist_ok: bool = ..., pchannel: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., own_log: bool = ..., compact: bool = ..., activate: _Optional[_Iterable[str]] = ..., default_retention: bool = ...) -> None: ...
 
 class ChangeChannelRequest(_message.Message):
-    __slots__ = ("name", "partitions", "retention_age_s", "attributes", "without", "compact", "retention_bytes", "activate", "default_retention", "force")
+    __slots__ = ("name", "partitions", "retention_age_s", "attributes", "without", "compact", "retention_bytes", "activate", "default_retention", "force", "vcid")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_AGE_S_FIELD_NUMBER: _ClassVar[int]
@@ -247,6 +247,7 @@ class ChangeChannelRequest(_message.Message):
     ACTIVATE_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_RETENTION_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: int
     retention_age_s: int
@@ -257,7 +258,8 @@ class ChangeChannelRequest(_message.Message):
     activate: _containers.RepeatedScalarFieldContainer[str]
     default_retention: bool
     force: bool
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., without: _Optional[_Iterable[str]] = ..., compact: bool = ..., retention_bytes: _Optional[int] = ..., activate: _Optional[_Iterable[str]] = ..., default_retention: bool = ..., force: bool = ...) -> None: ...
+    vcid: int
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., without: _Optional[_Iterable[str]] = ..., compact: bool = ..., retention_bytes: _Optional[int] = ..., activate: _Optional[_Iterable[str]] = ..., default_retention: bool = ..., force: bool = ..., vcid: _Optional[int] = ...) -> None: ...
 
 class CheckModeRequest(_message.Message):
     __slots__ = ("mode",)

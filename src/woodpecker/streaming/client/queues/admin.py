@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
+from woodpecker.base.runtime.waves import together
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
@@ -11,9 +13,9 @@ from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.locating import locate
 from woodpecker.streaming.client.policy import compaction_of
 from woodpecker.streaming.client.queues.opening import SharedOptions, open_all
-from woodpecker.streaming.client.queues.redrive import Redrive, Redriving
+from woodpecker.streaming.client.queues.redrive import Redrive, Redriving, count_letters
 from woodpecker.streaming.client.queues.state import QueueState, state_of, total_of
-from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
+from woodpecker.streaming.client.subscriptions.admin import Lag, SubscriptionAdmin, sum_of
 from woodpecker.streaming.core.queues.dead_letters import DEFAULT_SUFFIX, NO_CHANNEL
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -66,6 +68,21 @@ class QueueAdmin:
             added = [info for info, _ in await self._reports(cursor) if info.vcid not in vcids]
             await open_all(self._env, added, request)
         return await self.describe_queue(cursor)
+
+    async def count_dead_letters(self, cursor: str, target: str, count_for_s: float) -> Lag:
+        """Internal: count the letters in the channel ``target`` that ``redrive`` would find."""
+        first = self._layout.first
+        try:
+            holders = [self._admin_of(info) for info in await locate(self._env, target)]
+        except NotFound:
+            return Lag(messages=0, bytes=0, seconds=0.0, is_exact=True)
+        count = partial(
+            count_letters,
+            channel=first.topic or first.name,
+            subscription=cursor,
+            count_for_s=count_for_s,
+        )
+        return sum_of(await together(count, holders))
 
     async def redrive(self, cursor: str, *, dead_letters: str | None = None) -> Redrive:
         """Send the dead letters of a shared subscription back to this channel, as new messages.

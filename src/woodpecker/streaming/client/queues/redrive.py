@@ -13,12 +13,12 @@ from contextlib import AsyncExitStack, suppress
 from hashlib import sha256
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.errors import InvalidRequest, OutOfRange
+from woodpecker.errors import InvalidRequest, NotFound, OutOfRange
 from woodpecker.log.rules.ids import MAX_NAME_CHARS, check_name
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
+from woodpecker.streaming.client.subscriptions.admin import Lag, SubscriptionAdmin
 from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.client.write.verbatim import Verbatim, send_each
 from woodpecker.streaming.core.queues import dead_letters
@@ -56,6 +56,27 @@ def cursor_for(channel: str, subscription: str) -> str:
     return f"{CURSOR_PREFIX}{digest}@{channel}"[:CURSOR_MAX_CHARS]
 
 
+def _letters_of(channel: str, subscription: str) -> Where:
+    return Where(
+        properties=(
+            (dead_letters.CHANNEL, channel.encode()),
+            (dead_letters.SUBSCRIPTION, subscription.encode()),
+        )
+    )
+
+
+async def count_letters(
+    part: SubscriptionAdmin, channel: str, subscription: str, count_for_s: float
+) -> Lag:
+    """Count what a redrive would find in one partition of the dead-letter channel."""
+    try:
+        return await part.lag(cursor_for(channel, subscription), count_for_s)
+    except (NotFound, OutOfRange):
+        # No redrive has run yet, or the next one would start again at the earliest letter.
+        start, where = Start(form=StartForm.EARLIEST), _letters_of(channel, subscription)
+        return await part.count(start, await part.end(), where, count_for_s)
+
+
 class Redriving:
     """One run that sends a subscription's dead letters back to the partitions ``sources``."""
 
@@ -77,12 +98,7 @@ class Redriving:
         """
         channel = self._sources[0].name
         cursor = cursor_for(channel, self._subscription)
-        where = Where(
-            properties=(
-                (dead_letters.CHANNEL, channel.encode()),
-                (dead_letters.SUBSCRIPTION, self._subscription.encode()),
-            )
-        )
+        where = _letters_of(channel, self._subscription)
         # All ends are fixed first, so that messages which fail again are left for the next run.
         ends = await asyncio.gather(*(part.end() for part in holders))
         async with self._exits:

@@ -111,9 +111,10 @@ def parse_lasting_start(start: StartInput, now_us: int) -> Start:
     """
     parsed = parse_start(absolute(start, now_us))
     if parsed.form in _TIMES and parsed.value > now_us + SKEW_US:
+        shown = start.isoformat() if isinstance(start, datetime) else repr(start)
         raise InvalidRequest(
-            f"start {start!r} is in the future, where no message has a position yet: use 'latest', or consume(), "
-            "which waits for that time"
+            f"start {shown} is in the future, where no message has a position yet: use 'latest' "
+            "or an earlier time"
         )
     return parsed
 

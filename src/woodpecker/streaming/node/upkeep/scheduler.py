@@ -14,6 +14,7 @@ from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.rules.store_errors import kind_of
 from woodpecker.log.write.writer import pacer_of
 from woodpecker.observability.names import Counter
+from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
@@ -39,6 +40,7 @@ from woodpecker.streaming.node.write.pressure import loads_of, spacing_bytes
 LOOK_MS = 1000.0
 SUBSCRIPTIONS_MS = 30_000.0
 NAMED_HOLDERS = 5
+NAMED_WITH_LETTERS = 32
 SLICE_ROW_BYTES = 100
 # In a bucket, a checkpoint is also due once the number of channels has changed by this many, and
 # by this share. Channels are created in small blocks, each of which costs a successor a request.
@@ -195,6 +197,16 @@ class Upkeep:
         ):
             leader = self._leader
             self._saving = leader.runtime.spawn(self._save(), f"checkpoint of {leader.name}")
+
+    def with_dead_letters(self) -> tuple[str, ...]:
+        """Name one partition of each of the first few channels whose queues wrote dead letters."""
+        fold, names = self._leader.sequencer.fold, dict[str, str]()
+        for (vcid, _), row in fold.queues.items():
+            if row.dead and row.settings.dead_letters and (channel := fold.vchannels.get(vcid)):
+                names.setdefault(possible_topic(channel.name) or channel.name, channel.name)
+                if len(names) == NAMED_WITH_LETTERS:
+                    break
+        return tuple(names.values())
 
     async def _tend_subscriptions(self) -> None:
         """Finish the migration of the subscriptions to the log, and measure what they hold."""
