@@ -1,7 +1,7 @@
 """Opens every page of the console in Chromium, and saves the pictures that README.md shows.
 
     make screenshots
-    python demo/screenshots.py --all DIRECTORY    # also saves a picture of every page
+    python demo/screenshots.py --all DIRECTORY    # also saves every page, at two widths
 
 The service has three members with TLS and users. The run fails if a page reports an error.
 """
@@ -41,6 +41,8 @@ STEP_S = 0.1
 GRAPH_S = 70  # The overview's graphs are at least a minute wide.
 STATES = ("placed", "paid", "packed", "shipped")
 USER = "ann"
+LONG = "analytics.eu-central-1.checkout-service.payment-authorization-attempts.enriched.v12"
+WIDTHS = (390, 1280)  # a phone's and a laptop's
 # The address of each page, and a text that it shows once it has loaded.
 PAGES = {
     "channels": "clicks",
@@ -52,6 +54,9 @@ PAGES = {
     "channels/clicks/partitions": "of 500",
     "channels/images/subscriptions": "images.failed",
     "channels/images.failed": "photo-",
+    f"channels/{LONG}": "customer-",
+    f"channels/{LONG}/subscriptions": "Oldest unread",
+    f"channels/{LONG}/replicas": "no replica",
     "channels/refunds": "refunds-1",
     "groups": "thumbnails",
     "groups/billing": "Committed offset",
@@ -133,6 +138,9 @@ async def fill(client: StreamingClient) -> Channel:
     dice = random.Random(0)
     async with clicks.producer() as producer:
         await send_all(producer, [order(number, dice) for number in range(600)])
+    long = await client.create_channel(LONG, retention_age_s=86_400, retention_bytes=10**10)
+    async with long.subscribe(f"{LONG}.reader"), long.producer() as producer:
+        await producer.send(Message(b"x" * 500, key="customer-" + "7" * 80, type=LONG))
     images = await client.create_channel("images", partitions=2)
     async with images.producer() as producer:
         await send_all(producer, [Message(b"photo-%d.png" % n, key=f"{n}") for n in range(40)])
@@ -185,9 +193,13 @@ async def visit(page: Page, address: str, key: str, directory: Path) -> None:
     """Log in and open every page and dialog."""
 
     async def save(name: str, text: str) -> None:
-        await expect(page.locator("main")).to_contain_text(text, timeout=60_000)
+        await expect(page.locator("body")).to_contain_text(text, timeout=60_000)
         await expect(page.get_by_text("Loading …")).to_have_count(0, timeout=60_000)
-        await page.screenshot(path=directory / f"{name}.png")
+        for width in WIDTHS:
+            await page.set_viewport_size({"width": width, "height": 800})
+            await page.screenshot(path=directory / f"{name}-{width}.png")
+            if await page.evaluate("document.documentElement.scrollWidth > innerWidth"):
+                print(f"the page {name} is wider than {width} pixels", file=sys.stderr)
         if problems := await page.get_by_role("alert").all_inner_texts():
             raise RuntimeError(f"the page {name} reports {problems}")
 
@@ -205,6 +217,14 @@ async def visit(page: Page, address: str, key: str, directory: Path) -> None:
     await page.get_by_label("Message payload").fill('{"order": 0, "state": "test"}')
     await page.get_by_role("button", name="Send", exact=True).click()
     await save("send", "Sent to partition")
+    await load(page, address, f"channels/{LONG}")
+    await page.get_by_role("button", name="Delete channel").click()
+    await save("delete", "to confirm")
+    await page.keyboard.press("Escape")
+    await page.get_by_role("button", name="Change retention").click()
+    await page.get_by_label("Maximum age").fill("1s")
+    await page.keyboard.press("Enter")
+    await save("retention", "to confirm")
     for path, text in PAGES.items():
         await load(page, address, path)
         await save(path.replace("/", "-") or "overview", text)
@@ -240,7 +260,7 @@ async def look(browser_path: str, directory: Path, pictures: Path) -> None:
         work = [tasks.create_task(job) for job in jobs]
         graphs_filled = tasks.create_task(asyncio.sleep(GRAPH_S))
         browser = await playwright.chromium.launch(executable_path=browser_path, args=list(QUIET))
-        page = await browser.new_page(viewport={"width": 1400, "height": 800})
+        page = await browser.new_page(viewport={"width": WIDTHS[-1], "height": 800})
         errors: list[str] = []
         page.on("pageerror", lambda error: errors.append(str(error)))
         await visit(page, first.http, key, pictures)

@@ -862,6 +862,19 @@ def http(path, method="GET", *, shows=""):
     return attempt
 
 
+def change(path):
+    """A wrong ``confirm`` is noticed only after the permission, so nothing is changed."""
+
+    async def attempt(service, user):
+        status, body = await service.http(user or "", f"{path}&confirm=wrong", "POST")
+        assert status in (400, 401, 403, 404), body
+        preview = (await service.http(user or "", path, "POST"))[1]
+        assert preview.get("may_change", False) == (status == 400), preview
+        return status == 400
+
+    return attempt
+
+
 async def send_message(service, user):
     name = service.fresh("pay.sent")
     async with service.client() as client:
@@ -900,12 +913,21 @@ HTTP = {
     "/channels/{name}/subscriptions": (READ, http(f"{CHANNEL}/subscriptions")),
     "/channels/{name}/subscriptions/{subscription}/reset": (
         READ,
-        http(f"{CHANNEL}/subscriptions/pay.mail/reset?to=latest", "POST"),
+        change(f"{CHANNEL}/subscriptions/pay.mail/reset?to=latest"),
     ),
     "/channels/{name}/subscriptions/{subscription}/reset of any name": (
         NO_USER,
-        http(f"{CHANNEL}/subscriptions/mail/reset?to=latest", "POST"),
+        change(f"{CHANNEL}/subscriptions/mail/reset?to=latest"),
     ),
+    "/channels/{name}/create": (MANAGE, change("/channels/pay.unborn/create?partitions=1")),
+    "/channels/{name}/retention": (MANAGE, change(f"{CHANNEL}/retention?age=1d")),
+    "/channels/{name}/delete": (MANAGE, change(f"{CHANNEL}/delete?")),
+    "/channels/{name}/delete as a preview": (ANY_GRANT, http(f"{CHANNEL}/delete", "POST")),
+    "/channels/{name}/delete with its contents": (
+        READ | MANAGE,
+        http(f"{CHANNEL}/delete", "POST", shows=" messages ("),
+    ),
+    "/session": (ANY_USER, http("/session")),
     "/groups": (READ, http("/groups", shows="'{}'")),
     "/groups/{name}/reset": (READ, http(f"/groups/{{}}/reset?topic={TOPIC}&to=latest", "POST")),
     "/transactions": (WRITE, in_transaction(http("/transactions", shows=TXN_ID))),

@@ -72,7 +72,7 @@ async def test_every_route_answers_as_documented(service):
         "/channels/hostile/messages", "/channels/orders/subscriptions", "/logs",
         "/channels/orders/replicas",
         "/logs/stream.p0", "/logs/stream.p0/entries", "/transactions", "/history",
-        "/channels/orders/partitions", "/users",
+        "/channels/orders/partitions", "/users", "/session",
     ]  # fmt: skip
     for path in paths:
         _check(path, await api(service, path))

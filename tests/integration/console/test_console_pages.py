@@ -384,7 +384,7 @@ def test_a_shared_subscription_shows_its_counts_and_what_blocks_its_dead_letters
         page.get_by_label("Show each partition").check()
         rows = page.get_by_role("region", name="Queues").get_by_role("row")
         expect(rows.first).to_have_text(
-            "QueuePartitionWaitingRunningDelayedDeadWorkersDead lettersSettings",
+            "QueuePartitionWaitingRunningDelayedDeadEver failedWorkersDead lettersSettings",
             timeout=20_000,
         )
         cells = [
@@ -393,6 +393,7 @@ def test_a_shared_subscription_shows_its_counts_and_what_blocks_its_dead_letters
             "6",
             "0",
             "2",
+            "0",
             "1",
             "0",
             "failed",

@@ -41,12 +41,15 @@ def service(tmp_path_factory):
 
 
 @contextmanager
-def nginx(directory, upstream):
+def nginx(directory, upstream, upstream_ca=None):
     program = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
     if program is None:
         pytest.skip("no nginx: apt-get install nginx")
     port, tls = free_port(), make_certificates(directory)
     (locations,) = pages.blocks(PAGE, "nginx")
+    if upstream_ca:
+        verify = f"proxy_ssl_verify on; proxy_ssl_trusted_certificate {upstream_ca};"
+        locations = f"{verify} proxy_ssl_name localhost; {locations.replace('http://', 'https://')}"
     (directory / "nginx.conf").write_text(f"""
         daemon off; master_process off; pid {directory}/pid; events {{}}
         http {{

@@ -38,7 +38,7 @@ def backend_of(service):
     return SimpleNamespace(
         runtime=service.runtime,
         service=lambda: nullcontext(service.native),
-        reception=SimpleNamespace(check=lambda *_: None),
+        reception=SimpleNamespace(check=lambda *_: None, why_not=lambda *_: ""),
         view=SimpleNamespace(may_change=False),
     )
 

@@ -34,6 +34,14 @@ class Login(Answer):
     token: str
 
 
+class Session(Answer):
+    """What the user may do besides using channels. ``may_change`` is true with ``--console write``."""
+
+    may_operate: bool
+    may_list_users: bool
+    may_change: bool
+
+
 class Logout(Answer):
     """The token is refused from now on."""
 
@@ -197,6 +205,7 @@ class Channel(Answer):
     ``mirror_of`` has the addresses of the source while the channel is a read-only mirror.
     With ``settings_withheld``, the user may not see the settings, which then appear as unset.
     ``mode`` is the one that it was created with, or null if it follows the cluster's.
+    ``partition_of`` names the whole channel if this is one partition of it, such as ``orders:1``.
     """
 
     name: str
@@ -211,6 +220,8 @@ class Channel(Answer):
     settings_withheld: bool = False
     protected: bool = False
     mode: str | None = None
+    partition_of: str | None = None
+    may_read: bool = True
 
 
 class Channels(Answer):
@@ -248,7 +259,7 @@ class ChannelDetail(Answer):
     ``member`` leads that partition, and ``tail`` is the position of its next message. ``stored_bytes`` is
     the size of its messages, of which ``archived_bytes`` are in the archive. ``bytes_s`` and ``lag_ms``
     describe its whole log. ``not_enforced`` maps each Kafka setting that has no effect to the reason.
-    ``mirror`` is null unless the channel is a mirror.
+    ``mirror`` is null unless the channel is a mirror. ``may_change`` is true if the user can send to it.
     """
 
     channel: Channel
@@ -441,11 +452,15 @@ class Subscription(Answer):
 
 
 class Subscriptions(Answer):
-    """The subscriptions of a channel. ``queues`` sums each shared one over its partitions."""
+    """The subscriptions of a channel. ``queues`` sums each shared one over its partitions.
+
+    ``dead_letters`` has each queue's letters that no redrive has sent back, if they could be counted.
+    """
 
     channel: str
     subscriptions: list[Subscription]
     queues: dict[str, Queue]
+    dead_letters: dict[str, Lag] = {}
 
 
 class GroupPartition(Answer):
@@ -576,7 +591,9 @@ class Entries(Answer):
 class Change(Answer):
     """The preview of a change, or its result if ``is_done`` is true.
 
-    To apply a previewed change, repeat the request with this value of ``confirm``.
+    To apply a previewed change, repeat the request with this value of ``confirm``. If ``may_change``
+    is false, ``why_not`` gives the reason. A page makes the user type ``asks_for`` first, which is
+    empty if the change destroys nothing.
     """
 
     command: str
@@ -584,6 +601,8 @@ class Change(Answer):
     confirm: str
     may_change: bool
     is_done: bool
+    why_not: str = ""
+    asks_for: str = ""
 
 
 # ------------------------------------------------------------------------------------- doctor

@@ -157,6 +157,31 @@ class ResettingGroup(Named):
     confirm: Confirm = ""
 
 
+class Deleting(Named):
+    """The channel to delete."""
+
+    confirm: Confirm = ""
+
+
+class Retaining(Named):
+    """A channel and its limits. One that is not given stays as it is."""
+
+    age: Annotated[
+        str, Meta(description="Seconds, or a duration such as 7d. 0 is no limit.", max_length=64)
+    ] = ""
+    size: Annotated[
+        str,
+        Meta(description="Bytes per partition, such as 10GB. 0 is no limit.", max_length=64),
+    ] = ""
+    confirm: Confirm = ""
+
+
+class Creating(Retaining):
+    """The channel to create."""
+
+    partitions: Annotated[int, Meta(description="The number of partitions.", ge=1)] = 1
+
+
 class Draining(Named):
     """The member to drain."""
 

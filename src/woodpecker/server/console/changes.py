@@ -1,27 +1,21 @@
-"""The changes that the console can make with ``--console write``. Each one runs a command.
-
-A request without ``confirm`` changes nothing. It returns the command and a preview of its effect.
-"""
+"""Resets subscriptions and groups, and drains members, as ``commands.Plan`` describes."""
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Sequence
-
 from woodpecker.app.positions import parse_kafka_position, partition_of, start_of
 from woodpecker.base.text import counted
-from woodpecker.errors import Conflict, InvalidRequest, NotFound, OutOfRange
+from woodpecker.errors import NotFound, OutOfRange
 from woodpecker.log.rules.ids import check_name
 from woodpecker.server.console.answers import Change
 from woodpecker.server.console.asked import Draining, Resetting, ResettingGroup
-from woodpecker.server.console.backend import READ_ONLY, Backend
-from woodpecker.server.console.commands import run
+from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.commands import Plan, operands
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
 from woodpecker.server.console.slow_reads import in_time
 from woodpecker.streaming.client.channel import Channel, consume_parts
 from woodpecker.streaming.client.messages import Tick
-from woodpecker.streaming.client.read.bounds import StartInput
+from woodpecker.streaming.client.read.bounds import StartInput, parse_lasting_start
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionState
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.values import Position
@@ -33,11 +27,15 @@ PREVIEW_S = 20.0  # A preview reads the partitions one after another.
 async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
     """Move a subscription to another position, and disconnect its consumer"""
     name, cursor = check_name(asked.name, "channel"), check_name(asked.subscription, "cursor")
-    backend.reception.check(Action.RESET_SUBSCRIPTION, cursor, VISITOR.get(), name)
     start = start_of(asked.to, "to")
-    words = ["subscription", "reset", name, cursor, asked.to]
+    parse_lasting_start(start, backend.runtime.now_us())  # refuses a time in the future
+    plan = Plan(
+        words=["subscription", "reset", *operands(name, cursor, asked.to)],
+        action=Action.RESET_SUBSCRIPTION, name=cursor, topic=name, confirm=cursor,
+    )  # fmt: skip
     if asked.confirm:
-        return await _do(backend, words, cursor, asked.confirm)
+        return await plan.apply(backend, asked.confirm)
+    backend.reception.check(Action.SEE_GROUP, cursor, VISITOR.get(), name)
     async with backend.service() as client:
         channel = await client.open_channel(name)
         states = [state for state in await channel.subscriptions() if state.name == cursor]
@@ -67,7 +65,7 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
             " Finished messages after that position will be redelivered too. Delivery counts, "
             "delays and unsent dead letters will be discarded, and the workers will continue there."
         )
-    return _preview(backend, words, cursor, effect)
+    return plan.preview(backend, effect)
 
 
 def _effect(again: int, skipped: int) -> str:
@@ -115,9 +113,8 @@ async def _between(
 async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
     """Move a Kafka group to another position in a topic. The group must have no members"""
     time_ms, offset = parse_kafka_position(asked.to)
-    position = [asked.name, asked.topic, asked.to]
-    is_odd = any(text.startswith("-") for text in position)  # Kafka's names may be anything
-    words = ["group", "reset", *(["--"] if is_odd else []), *position]
+    words = ["group", "reset", *operands(asked.name, asked.topic, asked.to)]
+    plan = Plan(words=words, action=Action.USE_GROUP, name=asked.name, confirm=asked.name)
     topic, partition = partition_of(asked.topic)
     backend.reception.check(Action.READ, topic, VISITOR.get())
     admin = await admin_of(backend)
@@ -125,10 +122,9 @@ async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
         raise NotFound("this service has no Kafka port")
     async with admin:
         if asked.confirm:
-            # The command runs with the cluster's secret, so the visitor must see and use the group.
+            # The command runs with the cluster's secret, so the visitor must see the group.
             await admin.exists(asked.name)
-            backend.reception.check(Action.USE_GROUP, asked.name, VISITOR.get())
-            return await _do(backend, words, asked.name, asked.confirm)
+            return await plan.apply(backend, asked.confirm)
         group = await admin.describe(asked.name)
         wanted = await admin.offsets_at(topic, time_ms, offset, partition)
         bounds = await admin.bounds(topic)
@@ -143,15 +139,15 @@ async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
     effect = _effect(again, skipped)
     if group.clients:
         effect += f" Stop the group's consumers first. It has {len(group.clients)} running."
-    return _preview(backend, words, asked.name, effect)
+    return plan.preview(backend, effect)
 
 
 async def drain_member(backend: Backend, asked: Draining) -> Change:
     """Move a member's logs to other members, so that it can be stopped"""
     name = check_name(asked.name, "node")
-    words = ["node", "drain", name]
+    plan = Plan(words=["node", "drain", name], action=Action.OPERATE, name=name, confirm=name)
     if asked.confirm:
-        return await _do(backend, words, name, asked.confirm)
+        return await plan.apply(backend, asked.confirm)
     state = await backend.cluster()
     node = next((node for node in state.nodes if node.node == name), None)
     if node is None:
@@ -163,33 +159,4 @@ async def drain_member(backend: Backend, asked: Draining) -> Change:
         if others
         else f"This is the only member, so no other can take over {logs}."
     )
-    return _preview(backend, words, name, effect)
-
-
-def _preview(backend: Backend, words: Sequence[str], confirm: str, effect: str) -> Change:
-    return Change(
-        command=shlex.join(["woodpecker", *words]),
-        effect=effect,
-        confirm=confirm,
-        may_change=backend.view.may_change,
-        is_done=False,
-    )
-
-
-async def _do(backend: Backend, words: Sequence[str], expected: str, confirm: str) -> Change:
-    if not backend.view.may_change:
-        raise Conflict(READ_ONLY)
-    if confirm != expected:
-        raise InvalidRequest(f"confirm={confirm!r} should be {expected!r}; nothing was changed")
-    ran = await run(backend.view, words)
-    if ran.code:
-        raise Conflict(
-            ran.said.removeprefix("woodpecker: ") or f"the command exited with code {ran.code}"
-        )
-    return Change(
-        command=shlex.join(["woodpecker", *words]),
-        effect=ran.out.decode(errors="replace").strip(),
-        confirm=expected,
-        may_change=True,
-        is_done=True,
-    )
+    return plan.preview(backend, effect)

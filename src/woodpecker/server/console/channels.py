@@ -12,6 +12,7 @@ from woodpecker.kafka.topics.topic_settings import SETTINGS, Effect, caveats_of
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
 from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.letters import lag_answer, letters_of
 from woodpecker.server.console.messages import position_text
 from woodpecker.server.console.mirrors import mirrors_among
 from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, read_point_of
@@ -43,17 +44,13 @@ async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
         after, more = found.channels[-1].name if found.channels else "", found.more
     shown = [_visible_part(backend, info) for info in seen[: asked.limit]]
     return answers.Channels(
-        channels=[_channel(info) for info in shown], more=more or len(shown) < len(seen)
+        channels=[_channel(backend, info) for info in shown], more=more or len(shown) < len(seen)
     )
 
 
 async def describe_channel(backend: Backend, asked: OfPartition) -> answers.ChannelDetail:
     """Describe a channel, its settings and one of its partitions"""
-    located = await backend.ask(locating(asked.name), f"find channel {asked.name!r}")
-    info = described(asked.name, located.channels)
-    if info is None:
-        raise NotFound(f"there is no channel {asked.name!r}")
-    info = _visible_part(backend, info)
+    info = await find_channel(backend, asked.name)
     async with backend.service() as client:
         channel = (await client.open_channel(asked.name)).partition(asked.partition)
         point = await read_point_of(backend, channel)
@@ -65,7 +62,7 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
     )
     status = None if owner is None else owner.status
     return answers.ChannelDetail(
-        channel=_channel(info),
+        channel=_channel(backend, info),
         member="" if owner is None else owner.node,
         tail=position_text(point.position),
         stored_bytes=point.stored_bytes,
@@ -74,12 +71,23 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
         lag_ms=0 if status is None else status.lag_ms,
         not_enforced=caveats_of(info),
         settings=[] if info.settings_withheld else _settings(info),
-        may_change=backend.view.may_change,
+        may_change=backend.view.may_change
+        and backend.reception.allows(Action.WRITE, info.name, info.topic),
         mirror=mirrors.get(info.name),
     )
 
 
+async def find_channel(backend: Backend, name: str) -> ChannelInfo:
+    """Return what the visitor may know of a channel or a partition. Raises: NotFound."""
+    located = await backend.ask(locating(name), f"find channel {name!r}")
+    info = described(name, located.channels)
+    if info is None:
+        raise NotFound(f"there is no channel {name!r}")
+    return _visible_part(backend, info)
+
+
 def _visible_part(backend: Backend, info: ChannelInfo) -> ChannelInfo:
+    """Leave out the settings unless the visitor may see them."""
     may_see = backend.reception.allows(Action.SEE_SETTINGS, info.name, info.topic)
     return info if may_see else without_settings(info)
 
@@ -135,7 +143,12 @@ async def list_subscriptions(backend: Backend, asked: Counting) -> answers.Subsc
             )
         )
     totals = {name: answers.Queue(**asdict(total_of(parts))) for name, parts in queues.items()}
-    return answers.Subscriptions(channel=asked.name, subscriptions=shown, queues=totals)
+    return answers.Subscriptions(
+        channel=asked.name,
+        subscriptions=shown,
+        queues=totals,
+        dead_letters=await letters_of(backend, asked.name, totals, asked.count_for_ms / 1000),
+    )
 
 
 async def _lag(channel: Channel, name: str, count_for_s: float) -> tuple[answers.Lag | None, str]:
@@ -143,13 +156,7 @@ async def _lag(channel: Channel, name: str, count_for_s: float) -> tuple[answers
         lag = await channel.lag(name, count_for_s=count_for_s)
     except (NotFound, OutOfRange, Unavailable) as error:
         return None, str(error)
-    found = answers.Lag(
-        messages=lag.messages,
-        size_bytes=lag.bytes,
-        age_ms=int(lag.seconds * 1000),
-        is_exact=lag.is_exact,
-    )
-    return found, ""
+    return lag_answer(lag), ""
 
 
 def _filter_text(where: Where) -> str:
@@ -162,7 +169,7 @@ def _filter_text(where: Where) -> str:
     return shlex.join(words)
 
 
-def _channel(info: ChannelInfo) -> answers.Channel:
+def _channel(backend: Backend, info: ChannelInfo) -> answers.Channel:
     policy, source = policy_of(info.attributes), source_of(info.attributes)
     return answers.Channel(
         name=info.name,
@@ -177,4 +184,6 @@ def _channel(info: ChannelInfo) -> answers.Channel:
         settings_withheld=info.settings_withheld,
         protected=is_protected(info.attributes),
         mode=mode_of(info.attributes) or None,
+        partition_of=info.topic or None,
+        may_read=backend.reception.allows(Action.READ, info.name, info.topic),
     )

@@ -309,5 +309,10 @@ class Authenticator:
 
     def allows(self, action: Action, name: str, topic: str = "") -> bool:
         """Return whether ``VISITOR`` has a permission. Listings filter by it, without an audit."""
+        return not self.why_not(action, name, topic)
+
+    def why_not(self, action: Action, name: str, topic: str = "") -> str:
+        """Return why ``VISITOR`` lacks a permission, or "" if they have it. Nothing is audited."""
         gate = self._find_gate()
-        return gate.is_open or gate.refusal(action, name, VISITOR.get(), topic) is None
+        refusal = None if gate.is_open else gate.refusal(action, name, VISITOR.get(), topic)
+        return "" if refusal is None else refusal.message

@@ -30,6 +30,7 @@ from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.history import SAMPLE_MS, History
+from woodpecker.server.console.letters import letter_needs
 from woodpecker.server.console.login import OwnerOnly
 from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
 from woodpecker.server.findings.attention import (
@@ -86,6 +87,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         channels, of_channels = await backend.shared(
             "channels", COUNT_MS, lambda: _channels(backend, store)
         )
+        of_channels = [*of_channels, *await letter_needs(backend, state)]
         kinds = await backend.shared("modes", RECORDS_MS, lambda: _kinds(store, state.pchannels))
     surveyed = Survey()
     if not missing:

@@ -18,6 +18,7 @@ from woodpecker.server.console import (
     doctor,
     groups,
     logs,
+    managing,
     messages,
     overview,
     partitions,
@@ -93,14 +94,27 @@ async def logout(backend: Backend, _: asked.Asked) -> answers.Logout:
     return answers.Logout()
 
 
+async def session(backend: Backend, _: asked.Asked) -> answers.Session:
+    """Tell which parts of the console the user may use"""
+    return answers.Session(
+        may_operate=backend.reception.allows(Action.OPERATE, ""),
+        may_list_users=backend.reception.allows(Action.DESCRIBE_CLUSTER, ""),
+        may_change=backend.view.may_change,
+    )
+
+
 ROUTES = (
     _route("/login", login, None, "POST"),
     _route("/logout", logout, None, "POST"),
+    _route("/session", session, None),
     _route("/overview", overview.overview),
     _route("/history", overview.history),
     _route("/members", overview.members),
     _route("/channels", channels.list_channels, None),
     _route("/channels/{name}", channels.describe_channel, Action.READ),
+    _route("/channels/{name}/create", managing.create_channel, None, "POST"),
+    _route("/channels/{name}/retention", managing.change_retention, Action.SEE, "POST"),
+    _route("/channels/{name}/delete", managing.delete_channel, Action.SEE, "POST"),
     _route("/channels/{name}/partitions", partitions.list_partitions, Action.READ),
     _route("/channels/{name}/messages", search.read_messages, Action.READ),
     _route("/channels/{name}/messages", sending.send_message, Action.WRITE, "POST"),

@@ -18,6 +18,7 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
+    AlreadyExists,
     Conflict,
     InvalidRequest,
     NotFound,
@@ -72,6 +73,7 @@ STATUS: tuple[tuple[type[WoodpeckerError], int], ...] = (
     (StoreRefused, 503),
     (InvalidRequest, 400),
     (NotFound, 404),
+    (AlreadyExists, 409),
     (Conflict, 409),
     (OutOfRange, 410),
     (Overloaded, 429),

@@ -1,7 +1,8 @@
 // The frame of all pages, and which page an address means.
 
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
-import { gate, isKnown, logout } from "./api.js";
+import { gate, isKnown, logout, usePoll } from "./api.js";
+import { ChangeDialog, dialogs } from "./change.js";
 import { ChannelPage, ChannelsPage } from "./channels.js";
 import { DoctorPage } from "./doctor.js";
 import { GroupPage, GroupsPage } from "./groups.js";
@@ -24,8 +25,21 @@ const PAGES = [
   ["doctor", "Doctor", DoctorPage],
 ];
 
+// The field of /session that must be true for a page to be offered.
+const NEEDS = { "": "may_operate", logs: "may_operate", members: "may_operate", users: "may_list_users", doctor: "may_operate" };
+const SESSION_MS = 30_000;
+
+// People type addresses such as #/channels/100%, which are not encoded.
+function decoded(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
+}
+
 function place() {
-  const [page, name, part] = location.hash.replace(/^#\/?/, "").split("/").map(decodeURIComponent);
+  const [page, name, part] = location.hash.replace(/^#\/?/, "").split("/").map(decoded);
   return { page, name, part };
 }
 
@@ -33,7 +47,18 @@ function App() {
   const [at, setAt] = useState(place);
   const [stranger, setStranger] = useState(""); // why the user has to log in
   const main = useRef(null);
-  gate.turnedAway = setStranger;
+  const [dialog, setDialog] = useState(null);
+  const [round, setRound] = useState(0); // counts the changes after which the page was read afresh
+  const asked = usePoll(stranger ? null : "/session", SESSION_MS);
+  const session = asked.found;
+  gate.turnedAway = (why) => (setDialog(null), setStranger(why));
+  dialogs.open = setDialog;
+  const showAfresh = (address) => {
+    location.hash = address;
+    setAt(place());
+    setRound((last) => last + 1);
+  };
+  const offered = PAGES.filter(([page]) => !NEEDS[page] || (session ? session[NEEDS[page]] : asked.error));
   useEffect(() => {
     const move = () => {
       setAt(place());
@@ -43,7 +68,10 @@ function App() {
     addEventListener("hashchange", move);
     return () => removeEventListener("hashchange", move);
   }, []);
-  const found = PAGES.find(([page]) => page === at.page) ?? PAGES[0];
+  // An address without a page leads to the first one that the user may see.
+  const named = PAGES.find(([page]) => page && page === at.page);
+  const isWaiting = !named && !session && !asked.error;
+  const found = named ?? (isWaiting ? PAGES[0] : offered[0]);
   const [, title, Many, One] = found;
   const Page = at.name && One ? One : Many;
   useEffect(() => {
@@ -56,7 +84,7 @@ function App() {
     <header>
       <a class="brand" href="#/"><img src="static/icon.svg" alt="" width="22" height="22" />Woodpecker</a>
       <nav aria-label="Pages">
-        ${PAGES.map(
+        ${!stranger && offered.map(
           ([page, name]) => html`<a
             href=${`#/${page}`}
             aria-current=${page === found[0] ? "page" : null}
@@ -68,8 +96,9 @@ function App() {
     <main id="main" tabindex="-1" ref=${main}>
       ${stranger
         ? html`<${LoginPage} message=${stranger} onDone=${() => setStranger("")} />`
-        : html`<${Page} key=${at.name} name=${at.name} part=${at.part} />`}
+        : !isWaiting && html`<${Page} key=${`${round} ${at.name}`} session=${session} name=${at.name} part=${at.part} />`}
     </main>
+    ${dialog && html`<${ChangeDialog} key=${dialog.title} ...${dialog} onMoved=${showAfresh} onClose=${() => setDialog(null)} />`}
     <footer class="lead">Times are in ${ZONE}.</footer>
   `;
 }

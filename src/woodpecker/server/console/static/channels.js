@@ -3,6 +3,7 @@
 import { html } from "./vendor/htm-preact.js";
 import { path, usePoll } from "./api.js";
 import { Listing } from "./listing.js";
+import { CreateChannel, ManageChannel } from "./manage.js";
 import { MessagesPart } from "./messages.js";
 import { PartitionsPart, SettingsPart } from "./partitions.js";
 import { ChannelLink, Facts, State, Text, Trouble, channelLink } from "./parts.js";
@@ -49,31 +50,37 @@ export const ChannelsPage = () => html`
     title="Channels"
     route="/channels"
     rows="channels"
+    tools=${html`<${CreateChannel} />`}
     everyMs=${5000}
     keyOf=${(channel) => channel.id}
     empty=${(isSearch) =>
-      isSearch ? "No channel has this prefix." : "There are no channels yet. Create one with: woodpecker channel create NAME"}
+      isSearch ? "No channel has this prefix." : "There are no channels yet, or none that you may see."}
     columns=${[
-      ["Channel", (channel) => html`<${ChannelLink} name=${channel.name} />`],
+      ["Channel", (channel) => (channel.may_read ? html`<${ChannelLink} name=${channel.name} />` : html`<${Text} value=${channel.name} />`), "name"],
       ["Partitions", (channel) => count(channel.partitions), "number"],
       ["Retention", kept],
       ["Mode", (channel) => channel.mode],
+      ["", (channel) => html`<${ManageChannel} channel=${channel} />`],
     ]}
   />
 `;
 
-export function ChannelPage({ name, part = "" }) {
+export function ChannelPage({ name, session, part = "" }) {
   const state = usePoll(path("channels", name), 5000);
   const found = state.found;
   const isSingle = found?.channel.partitions === 1;
   const [current, , Part] = TABS.find(([tab]) => tab === part) ?? TABS[0];
   return html`
     <p class="above"><a href="#/channels">Channels</a></p>
-    <h1><${Text} value=${name} /></h1>
+    <div class="title">
+      <h1><${Text} value=${name} /></h1>
+      ${found && !found.channel.partition_of && html`<${ManageChannel} channel=${found.channel} kind="plain" />`}
+    </div>
     <${Trouble} state=${state} />
     ${found && html`<${Facts}
       facts=${[
-        ["Partitions", html`<a href=${channelLink(name, "partitions")}>${count(found.channel.partitions)}</a>`],
+        ["Partition of", found.channel.partition_of && html`<${ChannelLink} name=${found.channel.partition_of} />`],
+        ["Partitions", !found.channel.partition_of && html`<a href=${channelLink(name, "partitions")}>${count(found.channel.partitions)}</a>`],
         ["Read-only mirror of", found.channel.mirror_of && html`<${Text} value=${found.channel.mirror_of} />`],
         ["Mirror", found.mirror && html`<${MirrorState} mirror=${found.mirror} />`],
         ["Last complete", found.mirror && moment(found.mirror.complete_at_ms)],
@@ -97,7 +104,7 @@ export function ChannelPage({ name, part = "" }) {
       )}
     </nav>
     ${found || (Part === PartitionsPart && state.error?.code !== "not_found")
-      ? html`<${Part} name=${name} found=${found} />`
+      ? html`<${Part} name=${name} session=${session} found=${found} />`
       : !state.error && html`<p class="empty">Loading …</p>`}
   `;
 }

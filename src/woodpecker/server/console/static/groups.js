@@ -2,19 +2,17 @@
 
 import { html } from "./vendor/htm-preact.js";
 import { path, usePoll } from "./api.js";
-import { Change } from "./change.js";
+import { Reset } from "./change.js";
 import { ChannelLink, Facts, Table, Text, Trouble } from "./parts.js";
 import { count, numbered, span } from "./text.js";
 
 export const GroupLink = ({ name }) =>
   html`<a href=${`#/groups/${encodeURIComponent(name)}`}><${Text} value=${name} /></a>`;
 
-export const ResetGroup = ({ group, topic }) => html`<${Change}
-  label="Reset …"
+export const ResetGroup = ({ group, topic }) => html`<${Reset}
   title=${`Reset group ${group} in ${topic}`}
   route=${path("groups", group, "reset")}
   values=${{ topic }}
-  field=${["to", "New position", "1h"]}
 />`;
 
 const topicsOf = (group) => [...new Set(group.partitions.map((part) => part.topic))];

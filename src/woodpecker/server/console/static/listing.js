@@ -6,7 +6,7 @@ import { Table, Trouble } from "./parts.js";
 import { byNumber } from "./text.js";
 
 // `route` answers with the rows in its member `rows`; `empty`: what is said without any, by whether one searches.
-export function Listing({ title, route, rows, everyMs, keyOf, empty, columns }) {
+export function Listing({ title, route, rows, everyMs, keyOf, empty, columns, tools }) {
   const [prefix, setPrefix] = useState("");
   const [after, setAfter] = useState("");
   const state = usePoll(route + query({ prefix, after }), everyMs);
@@ -21,6 +21,7 @@ export function Listing({ title, route, rows, everyMs, keyOf, empty, columns }) 
           onInput=${(event) => (setPrefix(event.target.value), setAfter(""))}
         />
       </label>
+      ${tools}
     </form>
     <${Trouble} state=${state} />
     ${found && html`<${Table}

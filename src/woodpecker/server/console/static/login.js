@@ -1,33 +1,30 @@
 // The login form.
 
-import { html, useState } from "./vendor/htm-preact.js";
-import { login } from "./api.js";
-import { Text } from "./parts.js";
+import { html } from "./vendor/htm-preact.js";
+import { login, useAction } from "./api.js";
+import { Text, Trouble } from "./parts.js";
+
+// `woodpecker user add` prints USER:KEY on one line, which may be pasted into either field.
+function credentialOf({ user, key }) {
+  const [, name, own] = [key, user].map((text) => text.trim().match(/^(.+):(wpk_[^:\s]+)$/)).find(Boolean) ?? [];
+  return name ? [name, own] : [user.trim(), key];
+}
 
 export function LoginPage({ message, onDone }) {
-  const [trouble, setTrouble] = useState("");
-  const [isBusy, setBusy] = useState(false);
-  const send = async (event) => {
+  const action = useAction((fields) => login(...credentialOf(fields)).then(onDone));
+  const send = (event) => {
     event.preventDefault();
-    const { user, key } = Object.fromEntries(new FormData(event.target));
-    setBusy(true);
-    try {
-      await login(user, key);
-      onDone();
-    } catch (error) {
-      setTrouble(error.message);
-      setBusy(false);
-    }
+    action.run(Object.fromEntries(new FormData(event.target)));
   };
   return html`<div class="login">
     <h1>Log in</h1>
     <p class="lead"><${Text} value=${message} /></p>
     <form onSubmit=${send}>
       <label>User<input name="user" autocomplete="username" autocapitalize="none" /></label>
-      <p class="hint">To log in with the cluster's secret or an OAuth token, leave the user empty.</p>
-      <label>Key or password<input name="key" type="password" autocomplete="current-password" required /></label>
-      <button class="main" disabled=${isBusy}>${isBusy ? "Logging in …" : "Log in"}</button>
+      <p class="hint">Leave this empty to paste a USER:KEY line, an OAuth token or the cluster's secret below.</p>
+      <label>Key or password<input name="key" type="password" autocomplete="current-password" /></label>
+      <button class="main" disabled=${action.isBlocked}>${action.isBusy ? "Logging in …" : "Log in"}</button>
     </form>
-    ${trouble && html`<p class="trouble" role="alert"><${Text} value=${trouble} /></p>`}
+    <${Trouble} state=${action} />
   </div>`;
 }

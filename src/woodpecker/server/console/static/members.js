@@ -41,7 +41,7 @@ export function MembersPage() {
           ["Zone", (each) => each.zone],
           ["Version", (each) => each.version],
           ["", (each) => each.state === "active" && html`<${Change}
-            label="Drain …"
+            label="Drain"
             title=${`Drain member ${each.name}`}
             route=${`${path("members", each.name)}/drain`}
           />`],

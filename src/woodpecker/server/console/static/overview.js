@@ -3,6 +3,7 @@
 import { html } from "./vendor/htm-preact.js";
 import { usePoll } from "./api.js";
 import { Chart } from "./chart.js";
+import { CreateChannel } from "./manage.js";
 import { Command, Facts, State, Text, Trouble } from "./parts.js";
 import { bytes, count, milliseconds, moment, short } from "./text.js";
 
@@ -20,6 +21,7 @@ export function OverviewPage() {
     <h1>Overview</h1>
     <${Trouble} state=${state} />
     ${found && html`<${Attention} found=${found} />`}
+    ${found?.has_service && found.channels === 0 && !found.needs.some((need) => need.level === "problem") && html`<${FirstSteps} />`}
     ${found?.has_service && html`<${Flow} found=${found} />`}
     ${found && html`<div class="halves">
       ${found.survives && html`<${Survives} found=${found} />`}
@@ -27,6 +29,14 @@ export function OverviewPage() {
     </div>`}
   `;
 }
+
+const FirstSteps = () => html`<section class="steps" aria-labelledby="steps">
+  <h2 id="steps">First steps</h2>
+  <p>This service has no channels yet. Create one here or in a shell, and send it a message:</p>
+  <p><${Command} text="woodpecker channel create orders" /></p>
+  <p><${Command} text="echo hello | woodpecker produce orders" /></p>
+  <${CreateChannel} />
+</section>`;
 
 function Attention({ found }) {
   if (!found.has_service) {

@@ -7,6 +7,9 @@ import { byNumber, bytes, count, sumOf } from "./text.js";
 
 const FETCHED = 1000; // partitions per request
 
+// The attributes in which the service itself keeps settings and the state of mirrors.
+const INTERNAL = /^(kafka(-active|-default)?\.|kafka-replication-factor$|woodpecker\.mirror\.)/;
+
 const known = (value, format) => (value === null ? "" : format(value));
 
 function leadersOf(rows) {
@@ -20,7 +23,7 @@ function stateOf(row) {
   return row.has_open_transaction && html`<${State} kind="notice">open transaction<//>`;
 }
 
-export function PartitionsPart({ name }) {
+export function PartitionsPart({ name, session }) {
   const [first, setFirst] = useState(0);
   const state = usePoll(path("channels", name, "partitions") + query({ first, limit: FETCHED }), 10_000);
   if (!state.found) return state.error ? html`<${Trouble} state=${state} />` : html`<p class="empty">Loading …</p>`;
@@ -45,7 +48,7 @@ export function PartitionsPart({ name }) {
         ["End offset", (row) => known(row.end_offset, count), "number"],
         ["Size", (row) => known(row.stored_bytes, bytes), "number"],
         ["Archived", (row) => known(row.archived_bytes, bytes), "number"],
-        ["Log", (row) => row.log && html`<a href=${`#/logs/${row.log}`}>${row.log}</a>`],
+        ["Log", (row) => (row.log && session?.may_operate ? html`<a href=${`#/logs/${row.log}`}>${row.log}</a>` : row.log)],
         ["State", stateOf],
       ]}
     />
@@ -64,7 +67,7 @@ export function SettingsPart({ found }) {
       <p>The settings are withheld, because you lack the ACL <code>describe-configs</code> on this topic.</p>
     </section>`;
   }
-  const attributes = Object.entries(found.channel.attributes).filter(([key]) => !key.startsWith("kafka."));
+  const attributes = Object.entries(found.channel.attributes).filter(([key]) => !INTERNAL.test(key));
   const note = ({ name, is_default: isDefault }) =>
     name in found.not_enforced
       ? html`<${State} kind="notice">Not enforced: <${Text} value=${found.not_enforced[name]} /><//>`

@@ -65,7 +65,7 @@ export function Table({ label, columns, rows: all, keyOf, empty = "None." }) {
       <tbody>
         ${rows.map(
           (row, index) => html`<tr key=${keyOf(row)}>
-            ${shown.map(({ kind, values }) => html`<td class=${kind}>${values[index]}</td>`)}
+            ${shown.map(({ title, kind, values }) => html`<td key=${title} class=${kind}>${values[index]}</td>`)}
           </tr>`,
         )}
       </tbody>

@@ -2,7 +2,7 @@
 
 import { html, useState } from "./vendor/htm-preact.js";
 import { path, usePoll } from "./api.js";
-import { Change } from "./change.js";
+import { Reset } from "./change.js";
 import { Chart, grown } from "./chart.js";
 import { GroupLink, ResetGroup } from "./groups.js";
 import { RedriveHint } from "./letters.js";
@@ -32,11 +32,9 @@ const LagChart = ({ title, points }) => html`<div class="charts one"><${Chart}
   format=${short}
 /></div>`;
 
-const Reset = ({ channel, name }) => html`<${Change}
-  label="Reset …"
+const ResetSubscription = ({ channel, name }) => html`<${Reset}
   title=${`Reset subscription ${name}`}
   route=${path("channels", channel, "subscriptions", name, "reset")}
-  field=${["to", "New position", "1h"]}
 />`;
 
 // The row that sums up a subscription's partitions.
@@ -91,7 +89,7 @@ export function SubscriptionsPart({ name, found: { channel } }) {
         ["Next seq", (each) => each.place, "number"],
         ["Last opened by", (each) => html`<span class="where"><${Text} value=${holderText(each.holder)} /></span>`],
         ["Filter", ofSum((each) => each.filter && html`<${Text} value=${each.filter} />`)],
-        ["", ofSum((each) => html`<${Reset} channel=${name} name=${each.name} />`)],
+        ["", ofSum((each) => html`<${ResetSubscription} channel=${name} name=${each.name} />`)],
       ]}
     />`}
     ${found && html`<${QueuesPart} name=${name} found=${found} isSplit=${isSplit} />`}
@@ -123,6 +121,9 @@ function QueuesPart({ name, found, isSplit }) {
     return [{ name: own, queue, partition: null }, ...(isSplit ? parts : [])];
   });
   const counted = (title, field) => [title, (each) => count(each.queue[field]), "number"];
+  // A redrive lowers this number. Without a channel for them, failed jobs leave no letters.
+  const lettersText = ({ name: own, queue }) =>
+    Object.hasOwn(found.dead_letters, own) ? lagText(found.dead_letters[own]) : queue.dead && queue.dead_letters ? "unknown" : "0";
   return html`
     <h2>Queues</h2>
     ${queues.flatMap(([own, queue]) => troublesOf(own, queue)).map((text) => html`<p class="trouble" role="alert"><${Text} value=${text} /></p>`)}
@@ -136,14 +137,15 @@ function QueuesPart({ name, found, isSplit }) {
         counted("Waiting", "waiting"),
         counted("Running", "running"),
         counted("Delayed", "delayed"),
-        counted("Dead", "dead"),
+        ["Dead", ofSum(lettersText), "number"],
+        counted("Ever failed", "dead"),
         counted("Workers", "workers"),
         ["Dead letters", ofSum(({ queue }) => (queue.dead_letters ? html`<${ChannelLink} name=${queue.dead_letters} />` : "dropped"))],
         ["Settings", ofSum((each) => settingsOf(each.queue))],
-        ["", ofSum((each) => html`<${Reset} channel=${name} name=${each.name} />`)],
+        ["", ofSum((each) => html`<${ResetSubscription} channel=${name} name=${each.name} />`)],
       ]}
     />
-    ${queues.map(([own, queue]) => queue.dead > 0 && queue.dead_letters && html`<${RedriveHint} channel=${name} queue=${own} />`)}
+    ${queues.map(([own]) => found.dead_letters[own]?.messages > 0 && html`<${RedriveHint} channel=${name} queue=${own} />`)}
   `;
 }
 
