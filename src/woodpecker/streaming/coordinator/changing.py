@@ -230,7 +230,8 @@ class Changes:
             await self.apply(ChangeChannel(name=name))
         del self.to_repair[name]
 
-    async def _apply(self, request: ChangeChannel) -> VchannelRecord:
+    async def _subject_of(self, request: ChangeChannel) -> VchannelRecord:
+        """Return the record of the channel to change. Raises: Refused: NOT_FOUND, INVALID."""
         record = (await self._catalog.load(request.name)).record
         if record is None or record.state is not Life.ACTIVE:
             raise no_channel(request.name)
@@ -238,6 +239,10 @@ class Changes:
             raise is_partition(record)
         if request.vcid not in (0, record.vcid):
             raise other_channel(record, request.vcid)
+        return record
+
+    async def _apply(self, request: ChangeChannel) -> VchannelRecord:
+        record = await self._subject_of(request)
         # An old record could bring back a shorter retention [C456].
         await self._stamps.check(needs_bucket=False, may_delete=True)
         request = as_settings(request, record)
