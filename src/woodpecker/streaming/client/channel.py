@@ -38,6 +38,7 @@ from woodpecker.streaming.client.read.deliveries import (
     ChannelDeliveries,
     Consumption,
 )
+from woodpecker.streaming.client.read_points import read_points
 from woodpecker.streaming.client.subscriptions.subscription import Subscription
 from woodpecker.streaming.client.write.names import PartitionProducer
 from woodpecker.streaming.client.write.partitioned import (
@@ -51,6 +52,7 @@ from woodpecker.streaming.core.channels.protection import is_protected
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
+from woodpecker.streaming.requests import ReadPoint
 from woodpecker.tables.arrow import (
     DecodeFunction,
     InferRows,
@@ -459,16 +461,17 @@ class Channel(ChannelAdmin):
         self._layout.check_positions(asked.start, asked.stop)
 
         async def find_parts() -> list[arrow_source.Part]:
-            await self._layout.current()
+            infos = list(await self._layout.current())
             self._layout.check_positions(asked.start, asked.stop)
+            points = await read_points(self._env, infos)
             return [
                 arrow_source.Part(
-                    number=part.partition_number,
-                    lane=partial(self._lanes.consume, part.pchannel, has_end=True),
-                    asked=replace(asked, vcid=part.vcid, channel=part.name),
-                    stable_point=partial(part.read_point, stable=True),
+                    number=origin_of(info).number,
+                    lane=partial(self._lanes.consume, info.pchannel, has_end=True),
+                    asked=replace(asked, vcid=info.vcid, channel=info.name),
+                    stable_point=_position_of(info, point, stable=True),
                 )
-                for part in map(self.partition, range(self.partitions))
+                for info, point in zip(infos, points, strict=True)
             ]
 
         source = arrow_source.ChannelSource(self._env.runtime, self.name, find_parts)
@@ -672,9 +675,7 @@ class Channel(ChannelAdmin):
         """
         await self._layout.catch_up()
         self._layout.require_one("a read point")
-        point = await self._layout.read_point(self._info)
-        position = point.stable if stable and point.stable is not None else point.position
-        return position.boundary_of(replace(origin_of(self._info), created_tick=point.created_tick))
+        return _position_of(self._info, await self._layout.read_point(self._info), stable=stable)
 
     def _deliveries(
         self,
@@ -748,3 +749,8 @@ def consume_until(
     asked = channel._asked(start, "tail", where, ticks=False)  # noqa: SLF001  likewise
     stops = [parse_stop(end) for end in ends]
     return BatchConsumption.over(ChannelDeliveries(lanes, layout, asked, None, stops))
+
+
+def _position_of(info: ChannelInfo, point: ReadPoint, *, stable: bool) -> Position:
+    position = point.stable if stable and point.stable is not None else point.position
+    return position.boundary_of(replace(origin_of(info), created_tick=point.created_tick))

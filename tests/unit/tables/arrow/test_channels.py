@@ -12,6 +12,7 @@ from tests.unit.kafka.reader_kit import plant
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
 import woodpecker as wp
+from woodpecker.streaming.client.read import consume_stream
 from woodpecker.streaming.codec.kafka_compression import CODECS, compressing, crc32c
 from woodpecker.streaming.codec.kafka_records import HEAD, Record, pack
 from woodpecker.streaming.node.read import outgoing_batches
@@ -250,3 +251,19 @@ async def test_a_duration_means_that_long_ago():
             assert (await anext(aiter(subscription))).payload == b"new"
         with pytest.raises(wp.InvalidRequest, match="such as '1h'"):
             log.to_arrow("1 fortnight")
+
+
+@on_virtual_time
+async def test_the_partitions_of_a_table_share_a_stream_which_ends_soon_after():
+    async with a_service() as service:
+        channel = await service.native.create_channel("t", partitions=12)
+        async with channel.producer() as producer:
+            for number in range(100):
+                producer.submit(b"row", key=str(number))
+        logs = {channel.partition(number).pchannel for number in range(12)}
+        with patch.object(consume_stream, "greet", wraps=consume_stream.greet) as greet:
+            assert len(await channel.to_arrow().read_all()) == 100
+            assert greet.call_count == len(logs) < 12
+            await asyncio.sleep(1)
+            assert len(await channel.to_arrow().read_all()) == 100
+            assert greet.call_count == 2 * len(logs)

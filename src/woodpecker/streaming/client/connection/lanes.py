@@ -8,7 +8,7 @@ from woodpecker.errors import Closed
 from woodpecker.streaming.client.connection.lane_group import LaneGroup
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.queues.work_stream import WorkLane
-from woodpecker.streaming.client.read.consume_stream import ConsumeLane
+from woodpecker.streaming.client.read.consume_stream import ConsumeLane, RangeLane
 from woodpecker.streaming.client.write.produce_stream import ProduceLane
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ class Lanes:
         self.reporter: Reporter | None = None  # the first replica creates it
         self._produce = LaneGroup(env, ProduceLane)
         self._consume = LaneGroup(env, ConsumeLane)
-        self._consume_to_end = LaneGroup(env, ConsumeLane)
+        self._consume_to_end = LaneGroup(env, RangeLane)
         self._work = LaneGroup(env, WorkLane)
 
     def produce(self, pchannel: str) -> ProduceLane:

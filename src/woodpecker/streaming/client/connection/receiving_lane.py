@@ -27,6 +27,8 @@ Down = TypeVar("Down")
 class ReceivingLane(ABC, Generic[Reader, Up, Down]):
     """Keeps one stream to a pchannel's leader for as long as it has readers: consumers or workers."""
 
+    linger_ms = 0.0  # how long the stream outlasts its last reader
+
     def __init__(self, env: Environment, pchannel: str, group: LaneGroup[Self]) -> None:
         self._env = env
         self._pchannel = pchannel
@@ -38,6 +40,7 @@ class ReceivingLane(ABC, Generic[Reader, Up, Down]):
         self._gone: list[int] = []  # removed readers that the leader still knows
         self._wakeup = Wakeup()
         self._task: asyncio.Task[None] | None = None
+        self._ending: asyncio.TimerHandle | None = None
 
     @abstractmethod
     async def _follow(self) -> None:
@@ -85,6 +88,8 @@ class ReceivingLane(ABC, Generic[Reader, Up, Down]):
     def carry(self, reader: Reader) -> None:
         """Take a reader that the group has placed here. The first one starts the stream."""
         self._readers[reader.number] = reader
+        if self._ending is not None:
+            self._ending.cancel()
         if self._task is None:
             self._task = self._env.runtime.spawn(self._follow(), f"receive from {self._pchannel}")
             self._task.add_done_callback(self._on_done)
@@ -110,7 +115,15 @@ class ReceivingLane(ABC, Generic[Reader, Up, Down]):
         if reader.is_on:
             self._gone.append(reader.number)
             self._wakeup.wake()
-        if not self._readers and self._task is not None:
+        if self._readers or self._task is None:
+            return
+        if self.linger_ms:
+            self._ending = self._task.get_loop().call_later(self.linger_ms / 1000, self._end_stream)
+        else:
+            self._end_stream()
+
+    def _end_stream(self) -> None:
+        if self._task is not None:
             self._task.cancel()
             self._task = None
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from array import array
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
@@ -58,7 +57,7 @@ class Part:
     number: int
     lane: Callable[[], ConsumeLane]
     asked: Asked
-    stable_point: Callable[[], Awaitable[Position]]
+    stable_point: Position
 
 
 class ChannelSource:
@@ -74,7 +73,6 @@ class ChannelSource:
         self._name = name
         self._find_parts = find_parts
         self._parts: Sequence[Part] = ()
-        self._points: Sequence[Position] = ()
 
     def __str__(self) -> str:
         return f"channel {self._name!r}"
@@ -83,7 +81,6 @@ class ChannelSource:
         """Note how far each partition can be read without waiting for a message or a transaction."""
         self._parts = await self._find_parts()
         self.partitions = len(self._parts)
-        self._points = await asyncio.gather(*(part.stable_point() for part in self._parts))
 
     async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows, None]:
         """Yield the stored messages of one partition."""
@@ -94,7 +91,7 @@ class ChannelSource:
             start.value if start.form in (StartForm.TICK, StartForm.TIME) else 0,
             stop.value if stop.form is EndForm.TICK else NO_TICK,
         )
-        asked = replace(part.asked, stop=_earlier(stop, self._points[partition]), frames=True)
+        asked = replace(part.asked, stop=_earlier(stop, part.stable_point), frames=True)
         deliveries = Deliveries(part.lane(), asked, None)
         gathered = Gathered(part.number)
         try:

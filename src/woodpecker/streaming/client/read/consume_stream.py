@@ -177,3 +177,13 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
             consumer.end(as_error(refusal, what))
             return
         self._pause(consumer, refusal, entry)
+
+
+class RangeLane(ConsumeLane):
+    """The lane for reads that have an end.
+
+    They often follow each other, as the partitions of a table do. A new stream would cost each of
+    them more than a thousand messages.
+    """
+
+    linger_ms = 250.0
