@@ -267,6 +267,7 @@ class Subscribe:
         needs_tombstones_from: refuse it rather than let it miss a tombstone from here on [C883].
         takes_stored: the payloads of a batch may come as the archive stores them. A batch of up
             to half the credit is then never divided.
+        inspects: the client only counts or shows the messages, so they do not count as delivered.
     """
 
     consumer: int  # chosen by the client, unique on this stream
@@ -282,6 +283,7 @@ class Subscribe:
     joins: bool = False
     needs_tombstones_from: Position | None = None
     takes_stored: bool = False
+    inspects: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -210,6 +210,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
         unpacks_lazily=True,
         marks_nulls=True,
         needs_tombstones_from=PLACE,
+        inspects=True,
         takes_stored=True,
     ),
     frames.Subscribe(

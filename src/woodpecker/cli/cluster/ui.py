@@ -112,7 +112,9 @@ class _Service:
 
         dialer = make_dialer(SystemRuntime(), await access_from_store(self._store, self._access))
         addresses = await addresses_of(self._store)
-        return StreamingClient(dialer, addresses, timeout_s=timeout_s, name="console")
+        return StreamingClient(
+            dialer, addresses, timeout_s=timeout_s, name="console", inspects=True
+        )
 
     async def answers(self) -> bool:
         from woodpecker.cli.common.stream_session import way_from_store

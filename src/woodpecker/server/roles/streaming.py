@@ -291,7 +291,9 @@ class StreamingRole:
         if self.member is None:
             raise Unavailable("this process is still starting: try again")
         dialer, addresses = self._proven_dialer("console"), [self._address]
-        return StreamingClient(dialer, addresses, timeout_s=CONSOLE_TIMEOUT_S, name="console")
+        return StreamingClient(
+            dialer, addresses, timeout_s=CONSOLE_TIMEOUT_S, name="console", inspects=True
+        )
 
     def environment(self, name: str) -> Environment:
         """Return an environment for client code in this process, which reaches all members.

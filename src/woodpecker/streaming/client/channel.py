@@ -704,6 +704,7 @@ class Channel(ChannelAdmin):
             where=as_where(where),
             ticks=ticks,
             refuses_gap=True,
+            inspects=self._env.inspects,
         )
 
 
@@ -724,11 +725,17 @@ def consume_parts(
     end: StopInput = None,
     where: Where = ANYTHING,
     credit_bytes: int | None = None,
+    resume: Sequence[Position] = (),
 ) -> BatchConsumption:
-    """Like ``Channel.consume_batches``, but save memory by yielding a large batch in parts."""
+    """Like ``Channel.consume_batches``, but save memory by yielding a large batch in parts.
+
+    The first partitions start at the positions in ``resume`` instead of at ``start``.
+    """
     lanes, layout = channel._lanes, channel._layout  # noqa: SLF001  a class of this module
     asked = channel._asked(start, end, where, ticks=False)  # noqa: SLF001  likewise
-    return BatchConsumption.over(ChannelDeliveries(lanes, layout, asked, credit_bytes))
+    starts = dict(enumerate(map(parse_start, resume)))
+    deliveries = ChannelDeliveries(lanes, layout, asked, credit_bytes, starts=starts)
+    return BatchConsumption.over(deliveries)
 
 
 def consume_last(

@@ -72,6 +72,7 @@ class StreamingClient:
         name: str = "",
         runtime: Runtime | None = None,
         settings: StreamSettings = DEFAULTS,
+        inspects: bool = False,
     ) -> None:
         """Internal: use ``woodpecker.streaming.connect`` or ``Standalone.connect`` instead.
 
@@ -80,6 +81,7 @@ class StreamingClient:
             addresses: Addresses of coordinators or nodes. One that responds is enough.
             timeout_s: How long a call or a message is retried before it fails.
             name: The name that this client shows to the service.
+            inspects: Whether it only shows messages, so that its reads do not count as deliveries.
         """
         if not addresses:
             raise InvalidRequest("give the address of at least one coordinator or node")
@@ -92,6 +94,7 @@ class StreamingClient:
             settings=settings,
             timeout_ms=timeout_ms,
             name=name,
+            inspects=inspects,
         )
         self._lanes: Lanes | None = None
         self._layouts = Layouts(self._env)

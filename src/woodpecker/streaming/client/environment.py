@@ -24,6 +24,7 @@ class Environment:
     settings: StreamSettings
     timeout_ms: int
     name: str
+    inspects: bool = False  # whether its reads only show messages, which is no delivery
     senders: Senders = field(init=False)
     instance: str = field(init=False)
 

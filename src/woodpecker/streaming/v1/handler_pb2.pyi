@@ -350,7 +350,7 @@ class ConsumeReady(_message.Message):
     def __init__(self, term: _Optional[int] = ..., checks_origins: bool = ...) -> None: ...
 
 class Subscribe(_message.Message):
-    __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls", "joins", "needs_tombstones_from", "takes_stored")
+    __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls", "joins", "needs_tombstones_from", "takes_stored", "inspects")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -364,6 +364,7 @@ class Subscribe(_message.Message):
     JOINS_FIELD_NUMBER: _ClassVar[int]
     NEEDS_TOMBSTONES_FROM_FIELD_NUMBER: _ClassVar[int]
     TAKES_STORED_FIELD_NUMBER: _ClassVar[int]
+    INSPECTS_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     vcid: int
     start: _values_pb2.Start
@@ -377,7 +378,8 @@ class Subscribe(_message.Message):
     joins: bool
     needs_tombstones_from: _values_pb2.Position
     takes_stored: bool
-    def __init__(self, consumer: _Optional[int] = ..., vcid: _Optional[int] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., stop: _Optional[_Union[_values_pb2.Stop, _Mapping]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., credit_bytes: _Optional[int] = ..., ticks: bool = ..., unpacks: bool = ..., unpacks_lazily: bool = ..., marks_nulls: bool = ..., joins: bool = ..., needs_tombstones_from: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., takes_stored: bool = ...) -> None: ...
+    inspects: bool
+    def __init__(self, consumer: _Optional[int] = ..., vcid: _Optional[int] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., stop: _Optional[_Union[_values_pb2.Stop, _Mapping]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., credit_bytes: _Optional[int] = ..., ticks: bool = ..., unpacks: bool = ..., unpacks_lazily: bool = ..., marks_nulls: bool = ..., joins: bool = ..., needs_tombstones_from: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., takes_stored: bool = ..., inspects: bool = ...) -> None: ...
 
 class Unsubscribe(_message.Message):
     __slots__ = ("consumer",)

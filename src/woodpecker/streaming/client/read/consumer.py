@@ -75,6 +75,7 @@ class Asked:
     steps: bool = False  # with ``whole``: let other tasks run between the parts of a Kafka batch
     is_strict: bool = False  # with ``whole``: rather fail than hand out a part
     needs_tombstones_from: Position | None = None  # as in ``Subscribe``
+    inspects: bool = False  # as in ``Subscribe``
     joins: Joins | None = None  # with ``whole``: what the partitions of a reader share
 
 
@@ -154,6 +155,7 @@ class Consumer:
             joins=True,
             needs_tombstones_from=asked.needs_tombstones_from,
             takes_stored=True,
+            inspects=asked.inspects,
         )
 
     def on_started(self, frame: Started) -> None:

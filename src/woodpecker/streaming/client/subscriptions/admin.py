@@ -355,6 +355,7 @@ class SubscriptionAdmin:
     def _between(self, start: Start, end: Position, where: Where) -> BatchConsumption:
         stop = Stop(form=EndForm.POSITION, value=end.seq, index=end.index)
         asked = Asked(vcid=self._info.vcid, start=start, stop=stop, where=where, ticks=False)
+        asked.inspects = True
         return BatchConsumption(self._lane, asked, None)
 
 

@@ -582,7 +582,10 @@ class ServedConsumer:
         self._reader.follows_start = False
         self._credit -= outgoing.cost_bytes
         self.sent += outgoing.count
-        self._serving.counts.delivered(self.vcid, outgoing.count, outgoing.cost_bytes)
+        if self._wish.inspects:
+            self._serving.counts.inspected(self.vcid, outgoing.cost_bytes)
+        else:
+            self._serving.counts.delivered(self.vcid, outgoing.count, outgoing.cost_bytes)
         self._owes_more = outgoing.more and self._wish.joins
         self._outbox.put(outgoing.frame(self.number, joins=self._wish.joins), outgoing.cost_bytes)
 

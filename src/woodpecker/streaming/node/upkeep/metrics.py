@@ -113,6 +113,11 @@ class Counts:
             traffic.delivered_bytes += size_bytes
             traffic.batches += 1
 
+    def inspected(self, vcid: int, size_bytes: int) -> None:
+        """Count a batch that was sent only to be counted or shown. It is load, but no delivery."""
+        self._moved_bytes[vcid] += size_bytes
+        self._batches[vcid] += 1
+
     def forget(self, vcid: int) -> None:
         """Drop what was counted for a channel that is deleted."""
         self._add_up()
