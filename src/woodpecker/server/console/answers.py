@@ -399,12 +399,16 @@ class Tail(Answer):
     """An event of the live tail, with the newest messages since the previous event.
 
     ``count`` and ``size_bytes`` cover all new messages. ``left_out`` of them are not in ``messages``.
+    To resume after this event, pass ``next`` as ``from``. It is empty if that is not possible.
+    ``has_gap`` says that the resumed tail has skipped messages that it could not count.
     """
 
     messages: list[Message]
     count: int
     size_bytes: int
     left_out: int
+    next: str = ""
+    has_gap: bool = False
 
 
 class Lag(Answer):

@@ -30,6 +30,10 @@ Key = Annotated[str | None, Meta(description="Return only messages with this key
 Text = Annotated[
     str, Meta(description="Return only messages whose payload contains this text.", max_length=1024)
 ]
+KeyBytes = Annotated[bytes | None, Meta(description="Like key, for a binary key in Base64.")]
+TextBytes = Annotated[
+    bytes, Meta(description="Like text, for binary data in Base64.", max_length=1024)
+]
 SomePartition = Annotated[Seq | None, Meta(description="Read only this partition.")]
 
 
@@ -78,6 +82,11 @@ class Reading(Named):
     limit: Limit = 100
     type: Type = None
     key: Key = None
+    key_base64: KeyBytes = None
+    text_base64: TextBytes = b""
+    until_tick: Annotated[
+        Seq | None, Meta(description="Search each partition only up to this tick, exclusively.")
+    ] = None
     payload_bytes: PayloadBytes = 4096
 
 
@@ -87,6 +96,15 @@ class Tailing(Named):
     type: Type = None
     key: Key = None
     text: Text = ""
+    key_base64: KeyBytes = None
+    text_base64: TextBytes = b""
+    start: Annotated[
+        str,
+        Meta(
+            description="The field next of an earlier event, to resume after it, or latest. "
+            "Without this parameter, events have no next."
+        ),
+    ] = msgspec.field(name="from", default="")
     partition: SomePartition = None
     payload_bytes: PayloadBytes = 1024
 

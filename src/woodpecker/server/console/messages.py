@@ -4,24 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from base64 import b64encode
 from collections import deque
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
+from itertools import takewhile
 from typing import Any
 
 from msgspec.structs import replace
 
 from woodpecker.app.positions import start_of
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.runtime.work_budget import TURN_WORK
-from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
+from woodpecker.errors import InvalidRequest, NotFound, OutOfRange, WoodpeckerError
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.decoding import ChannelDecoding
 from woodpecker.streaming.client.channel import Channel, consume_last, consume_parts
 from woodpecker.streaming.client.messages import Message, TickSignal, id_of
+from woodpecker.streaming.client.read.deliveries import BatchConsumption
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.tables.schemas.decoder import Undecodable, schema_id_of
 
@@ -33,7 +37,10 @@ SIFTED_MOST = 20_000  # messages that one page filters where batches are too lar
 TAIL_MOST = 200  # messages in one event of the live tail
 KEPT_BYTES = 16 << 20  # of payloads, for one answer
 PAGE_CREDIT_BYTES = 256 << 10
+CATCH_UP_S = 5.0  # for a resumed live tail to count what it has missed
+NEXT_MOST = 2_000  # characters of the positions of a live tail, which must fit into a URL
 
+_NEXT = re.compile(r"(\d{1,19})/([\d.,]+)", re.ASCII)
 _LENIENT_JSON = json.JSONDecoder(strict=False)
 
 
@@ -46,13 +53,15 @@ class Filter:
     """
 
     def __init__(self, asked: Reading | Tailing, decoding: ChannelDecoding) -> None:
-        self._key = asked.key or ""
-        self._key_bytes = self._key.encode()
+        if (asked.text and asked.text_base64) or None not in (asked.key, asked.key_base64):
+            raise InvalidRequest("give a key or a text either as it is or in Base64, not both")
+        key = asked.key_base64 if asked.key is None else asked.key.encode()
+        self._key = key or b""
         self._type = asked.type or None
-        self._text = asked.text.encode()
+        self._text = asked.text.encode() or asked.text_base64
         self._decoding = decoding
-        is_for_leader = asked.key is not None and not (asked.key and decoding.is_on)
-        self.where = Where(type=asked.type, key=self._key_bytes if is_for_leader else None)
+        is_for_leader = not (key and decoding.is_on)
+        self.where = Where(type=asked.type, key=key if is_for_leader else None)
         self.decode_error = ""
 
     @property
@@ -90,10 +99,10 @@ class Filter:
             return False
 
     def _has_key(self, message: Message) -> bool:
-        if not self._key or message.key == self._key_bytes:
+        if not self._key or message.key == self._key:
             return True
         self._decoding.check_key(message)
-        return self._decoding.key(message) == self._key
+        return (self._decoding.key(message) or "").encode() == self._key
 
     def _has_text(self, message: Message) -> bool:
         if contains(message.payload, self._text):
@@ -306,64 +315,134 @@ async def _between(
     return newest
 
 
-def _position(text: str) -> Position:
-    position = start_of(text, "before")
+def _position(text: str, name: str = "before") -> Position:
+    position = start_of(text, name)
     if isinstance(position, Position):
         return position
     if type(position) is int:
         return Position(position)
-    raise InvalidRequest(f"before {text!r}: use a seq or seq.index")
+    raise InvalidRequest(f"{name} {text!r}: use a seq or seq.index")
 
 
 # ------------------------------------------------------------------------------------- live
 
 
 class LiveTail:
-    """Collects a channel's new messages. ``error`` is set when it cannot continue."""
+    """Collects a channel's new messages. ``error`` is set when it cannot continue.
 
-    def __init__(self, asked: Tailing, decoding: ChannelDecoding) -> None:
+    Raises: InvalidRequest; NotFound: ``from`` belongs to a channel that was deleted.
+    """
+
+    def __init__(
+        self, channel: Channel, asked: Tailing, decoding: ChannelDecoding, runtime: Runtime
+    ) -> None:
         self.error: WoodpeckerError | None = None
+        self._channel = channel
+        self._asked = asked
+        self._decoding = decoding
+        self._runtime = runtime
+        self._wanted = Filter(asked, decoding)
         self._newest = Newest(TAIL_MOST)
         self._count = self._size_bytes = 0
-        self._payload_bytes = asked.payload_bytes
-        self._wanted = Filter(asked, decoding)
-        self._decoding = decoding
-        self._partition = asked.partition
+        # By partition: everything before this position has been counted.
+        self._positions = dict(enumerate(_resumed(channel, asked.start)))
+        self._needed = len(self._positions) or channel.partitions  # positions, to be able to resume
+        self._told_next = ""
+        self._has_gap = False
 
-    async def follow(self, channel: Channel) -> None:
+    async def follow(self) -> None:
         """Collect messages until the task is cancelled or fails."""
         try:
-            async with consume_parts(channel, "latest", where=self._wanted.where) as batches:
-                async for new in batches:
-                    batch = await self._wanted.select(new)
-                    await self._decoding.load(batch[-TAIL_MOST:])
-                    self._newest.add(batch)
-                    self._count += len(batch)
-                    self._size_bytes += sum(len(message.payload) for message in batch)
+            if self._positions:
+                await self._catch_up()
+            await self._collect(end=None)
         except WoodpeckerError as error:
             self.error = error
 
+    async def _catch_up(self) -> None:
+        """Count what has arrived since ``from``, but do not replay a busy channel's whole night."""
+        try:
+            async with asyncio.timeout(CATCH_UP_S):
+                await self._collect(end="tail")
+        except (TimeoutError, OutOfRange):
+            self._positions, self._has_gap = {}, True
+            self._needed = self._channel.partitions
+
+    async def _collect(self, end: str | None) -> None:
+        resume = self._known_positions()
+        # Everything in a partition that was added in the meantime is new.
+        start = "earliest" if resume else "latest"
+        where = self._wanted.where
+        async with consume_parts(
+            self._channel, start, end=end, where=where, resume=resume
+        ) as batches:
+            # One partition without a leader must not hold up the messages of the others.
+            noting = self._runtime.spawn(self._note_starts(batches), "note where a tail starts")
+            try:
+                async for new in batches:
+                    await self._add(new)
+            finally:
+                await cancel_and_wait(noting)
+
+    async def _note_starts(self, batches: BatchConsumption) -> None:
+        with suppress(WoodpeckerError):
+            self._positions = dict(enumerate(await batches.positions())) | self._positions
+
+    async def _add(self, new: Sequence[Message]) -> None:
+        stored = [message for message in new if not message.is_ephemeral]
+        if stored:
+            self._positions.setdefault(stored[0].partition, stored[0].position)
+        batch = await self._wanted.select(new)
+        await self._decoding.load(batch[-TAIL_MOST:])
+        self._newest.add(batch)
+        self._count += len(batch)
+        self._size_bytes += sum(len(message.payload) for message in batch)
+        if stored:
+            self._positions[stored[-1].partition] = stored[-1].position.after()
+
+    def _known_positions(self) -> list[Position]:
+        """Return the positions of the first partitions, up to one whose position is unknown."""
+        known = takewhile(self._positions.__contains__, range(len(self._positions)))
+        return [self._positions[number] for number in known]
+
+    def _next(self) -> str:
+        known = self._known_positions() if self._asked.start else []
+        if len(known) < max(self._needed, len(self._positions)):
+            return ""
+        text = f"{self._channel.vcid}/{','.join(map(position_text, known))}"
+        return text if len(text) <= NEXT_MOST else ""
+
     def take(self) -> answers.Tail | None:
-        """Return what has arrived since the previous call, or None if nothing has."""
-        if not self._count:
+        """Return what has happened since the previous call, or None if nothing has."""
+        resume_at = self._next()
+        if not self._count and not self._has_gap and resume_at == self._told_next:
             return None
-        messages = self._newest.messages
+        messages, asked = self._newest.messages, self._asked
         found = answers.Tail(
             messages=[
-                shown(
-                    message,
-                    self._decoding,
-                    self._payload_bytes,
-                    self._partition or message.partition,
-                )
-                for message in messages
+                shown(one, self._decoding, asked.payload_bytes, asked.partition or one.partition)
+                for one in messages
             ],
             count=self._count,
             size_bytes=self._size_bytes,
             left_out=self._count - len(messages),
+            next=resume_at,
+            has_gap=self._has_gap,
         )
         self._newest, self._count, self._size_bytes = Newest(TAIL_MOST), 0, 0
+        self._told_next, self._has_gap = resume_at, False
         return found
+
+
+def _resumed(channel: Channel, start: str) -> list[Position]:
+    """Return the positions in the ``next`` of a live tail's event."""
+    if start in {"", "latest"}:
+        return []
+    if (found := _NEXT.fullmatch(start)) is None:
+        raise InvalidRequest(f"from={start!r}: use latest, or the field next of an event")
+    if int(found[1]) != channel.vcid:
+        raise NotFound(f"the channel {channel.name!r} that was followed has been deleted")
+    return [_position(text, "from") for text in found[2].split(",")]
 
 
 @asynccontextmanager
@@ -373,8 +452,8 @@ async def tail(backend: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
         channel = await client.open_channel(asked.name)
         if asked.partition is not None:
             channel = channel.partition(asked.partition)
-        live = LiveTail(asked, backend.decoding.of(asked.name))
-        following = backend.runtime.spawn(live.follow(channel), "follow a channel")
+        live = LiveTail(channel, asked, backend.decoding.of(asked.name), backend.runtime)
+        following = backend.runtime.spawn(live.follow(), "follow a channel")
         try:
             yield live
         finally:

@@ -66,7 +66,8 @@ async def _read(
     backend: Backend, channel: Channel, asked: Reading
 ) -> tuple[answers.Messages, Channel]:
     """Return a page, and the whole channel or the partition from which it was read."""
-    is_filtered = bool(asked.key or asked.type or asked.text)
+    is_search = bool(asked.text or asked.text_base64) or asked.until_tick is not None
+    is_filtered = is_search or bool(asked.key or asked.key_base64 or asked.type)
     is_resumed = _RESUME.fullmatch(asked.start) is not None
     has_seq = bool(asked.before) or (not is_resumed and _is_seq(asked.start))
     wants_all = asked.all_partitions or is_resumed or (is_filtered and not has_seq)
@@ -83,7 +84,7 @@ async def _read(
     async with slow_reads.in_time(backend, part, attempts * slow_reads.WAIT_S):
         if has_seq and asked.start:
             await _check_seq(part, asked.start)
-        if not asked.text and not is_resumed:
+        if not is_search and not is_resumed:
             page = await messages.read_partition(backend, part, asked)
             # One large batch can take all the time of a page, whereas a search always advances.
             if page.is_end or page.next != asked.start:
@@ -232,8 +233,9 @@ class _Search:
     async def read(self, parts: Sequence[Channel], backend: Backend) -> None:
         """Search consecutive partitions until the budget is spent."""
         starts = [self.position or self.origin, *[self.origin] * (len(parts) - 1)]
+        until_tick = self.asked.until_tick
         looks = [
-            self.runtime.spawn(_look_ahead(backend, part, start), "look at a partition")
+            self.runtime.spawn(_look_ahead(backend, part, start, until_tick), "look at a partition")
             for part, start in zip(parts, starts, strict=True)
         ]
         try:
@@ -258,9 +260,8 @@ class _Search:
 
     async def _read_large(self, part: Channel, start: str, point: ReadPoint) -> bool:
         """Return whether the end of the partition was reached."""
-        async with aclosing(
-            _batches(self.runtime, part, start, point, self.wanted.credit_bytes)
-        ) as batches:
+        whole = _batches(self.runtime, part, start, point, self.wanted.credit_bytes)
+        async with aclosing(_before(self.asked.until_tick, whole)) as batches:
             async for batch in batches:
                 await self.decoding.load(batch)
                 if not self._take(batch):
@@ -291,7 +292,7 @@ class _Search:
 
 
 async def _look_ahead(
-    backend: Backend, part: Channel, start: str
+    backend: Backend, part: Channel, start: str, until_tick: int | None
 ) -> tuple[ReadPoint, list[list[Message]] | None]:
     """Return a partition's end, and all its batches from ``start`` if they are small.
 
@@ -303,7 +304,8 @@ async def _look_ahead(
     found: list[list[Message]] = []
     size_bytes = 0
     until_ms = backend.runtime.monotonic_ms() + 1000 * LOOK_AHEAD_S
-    async with aclosing(_batches(backend.runtime, part, start, point, SMALL_BYTES)) as batches:
+    whole = _batches(backend.runtime, part, start, point, SMALL_BYTES)
+    async with aclosing(_before(until_tick, whole)) as batches:
         async for batch in batches:
             # A first batch that is late only shows that the store is slow.
             is_late = bool(found) and backend.runtime.monotonic_ms() > until_ms
@@ -313,6 +315,18 @@ async def _look_ahead(
             if size_bytes > SMALL_BYTES or is_late:
                 return point, None
     return point, found
+
+
+async def _before(
+    tick: int | None, batches: AsyncGenerator[list[Message], None]
+) -> AsyncGenerator[list[Message], None]:
+    """End a partition's batches at a tick. A consumer with that end might wait for it to come."""
+    async with aclosing(batches):
+        async for batch in batches:
+            if tick is not None and batch[-1].tick >= tick:
+                yield [message for message in batch if message.tick < tick]
+                return
+            yield batch
 
 
 async def _batches(

@@ -25,6 +25,7 @@ from woodpecker.errors import (
     OutOfRange,
     Overloaded,
     Unavailable,
+    Unconfirmed,
     WoodpeckerError,
 )
 from woodpecker.log.rules.store_errors import StoreRefused
@@ -152,10 +153,10 @@ class Console:
                 )
                 if route.is_stream:
                     return self._stream(visit, self._run(self._enter(visit)))
-                return _json(self._run(visit.work()))
+                return _json(self._run(visit.work(), changes=visit.changes))
         raise NotFound(f"{request.method} {request.path} is not a route: see {ROOT}/openapi.json")
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run(self, work: Coroutine[Any, Any, T], *, changes: bool = False) -> T:
         """Run ``work`` on the event loop. Raises: its error, or Unavailable if it takes too long."""
         try:
             future = asyncio.run_coroutine_threadsafe(work, self._loop)
@@ -166,7 +167,11 @@ class Console:
             return future.result(ANSWER_S)
         except (concurrent.futures.TimeoutError, concurrent.futures.CancelledError) as error:
             future.cancel()
-            raise Unavailable(f"no response within {ANSWER_S:.0f} s: try again") from error
+            late = f"no response within {ANSWER_S:.0f} s"
+            if changes:
+                advice = "so the outcome is unknown: check it before you try again"
+                raise Unconfirmed(f"{late}, {advice}") from error
+            raise Unavailable(f"{late}: try again") from error
 
     async def _enter(self, visit: Visit) -> LiveTail:
         live: LiveTail = await visit.work()
@@ -207,6 +212,11 @@ class Visit:
         self._topic = ""
         self._context: AbstractAsyncContextManager[LiveTail] | None = None
         self._leaving = asyncio.Lock()
+
+    @property
+    def changes(self) -> bool:
+        """Whether the request makes a change, which a preview does not."""
+        return bool(getattr(self._wanted, "confirm", self._route.body))
 
     async def work(self) -> Any:  # noqa: ANN401  what the route gives
         """Return the response or the live tail. Raises: AccessDenied, or the route's error."""

@@ -48,7 +48,7 @@ export async function logout() {
 
 export const isKnown = () => localStorage.getItem(TOKEN) !== null;
 
-// `code` is the API's, or "away" if the member did not respond, or "refused" if the HTTP server or a proxy refused.
+// `code` is the API's, or "away" if the member did not respond, or "too_large" or "refused" from the HTTP server.
 export class Refused extends Error {
   constructor(code, message) {
     super(message);
@@ -70,11 +70,11 @@ async function refusalOf(reply) {
   if (problem?.code) return new Refused(problem.code, problem.message);
   const reason = type.startsWith("text/plain") ? text.trim().slice(0, 300) : "";
   const status = `the server responded with status ${reply.status} ${reply.statusText}`.trim();
-  return new Refused(reply.status < 500 ? "refused" : "away", reason || status);
+  return new Refused(reply.status >= 500 ? "away" : reply.status === 413 ? "too_large" : "refused", reason || status);
 }
 
-// Yields the text of a response as it arrives. Raises Refused, also after `limitMs` of silence, and AbortError.
-async function* textOf(route, { signal, limitMs = ANSWER_MS, ...options } = {}) {
+// Yields the text of a response, as it arrives if it `isStream`. Raises Refused, also after `limitMs` of silence, and AbortError.
+async function* textOf(route, { signal, limitMs = ANSWER_MS, isStream = false, ...options } = {}) {
   const token = localStorage.getItem(TOKEN);
   const headers = token ? { Authorization: `Bearer ${token}`, ...options.headers } : options.headers;
   const ending = new AbortController();
@@ -83,6 +83,8 @@ async function* textOf(route, { signal, limitMs = ANSWER_MS, ...options } = {}) 
   try {
     const reply = await fetch(ROOT + route, { ...options, headers, signal: AbortSignal.any([ending.signal, signal ?? ending.signal]) });
     if (!reply.ok) throw await refusalOf(reply);
+    // Chromium's developer tools can lose a response that is read as a stream.
+    if (!isStream) return yield await reply.text();
     const reader = reply.body.pipeThrough(new TextDecoderStream()).getReader();
     for (let part = { value: "" }; !part.done; part = await reader.read()) {
       clearTimeout(timer);
@@ -200,8 +202,10 @@ export function usePoll(route, everyMs = 2000, onAnswer = null) {
 }
 
 // Passes on the events of a live route while it is on. Returns { error }, which says why none can arrive.
-export function useEvents(route, isOn, onMessages) {
+// Each new connection resumes after the previous event. If it cannot, `onMessages` gets null for the gap.
+export function useEvents(route, values, isOn, onMessages) {
   const [error, setError] = useState(null);
+  const next = useRef(null); // null before the first connection, and "" if the stream cannot be resumed
   const told = useRef(onMessages);
   told.current = onMessages;
   const fail = (found) => {
@@ -211,8 +215,12 @@ export function useEvents(route, isOn, onMessages) {
   const follow = async (signal) => {
     if (!isOn) return null;
     let text = "";
-    for await (const more of textOf(route, { signal, limitMs: SILENCE_MS })) {
+    let hasGap = next.current === "";
+    for await (const more of textOf(route + query({ ...values, from: next.current || "latest" }), { signal, limitMs: SILENCE_MS, isStream: true })) {
       signal.throwIfAborted();
+      if (hasGap) told.current(null);
+      hasGap = false;
+      next.current ??= "";
       setError(null);
       const parts = (text + more).split("\n\n");
       text = parts.pop();
@@ -220,11 +228,14 @@ export function useEvents(route, isOn, onMessages) {
         const [, name, data] = part.match(/^event: (\w+)\ndata: (.*)$/s) ?? [];
         const found = name && parseExactly(data);
         if (name === "end") throw new Refused(found.code, found.message);
-        if (name) told.current(found);
+        if (!name) continue;
+        next.current = found.next;
+        if (found.has_gap) told.current(null);
+        told.current(found);
       }
     }
     throw new Refused("away", "the member closed the connection");
   };
-  useSteps(follow, fail, [route, isOn]);
+  useSteps(follow, fail, [route + query(values), isOn]);
   return { error: isOn ? error : null };
 }

@@ -39,7 +39,7 @@ function decoded(text) {
 }
 
 function place() {
-  const [page, name, part] = location.hash.replace(/^#\/?/, "").split("/").map(decoded);
+  const [page, name, part] = location.hash.replace(/^#\/?|\?.*/g, "").split("/").map(decoded);
   return { page, name, part };
 }
 

@@ -2,25 +2,19 @@
 
 import { html } from "./vendor/htm-preact.js";
 import { ChannelLink, Command, Text } from "./parts.js";
-import { fromBase64 } from "./text.js";
+import { bytesOf, propertiesOf } from "./values.js";
 
 const PREFIX = "woodpecker.dead.";
 
-// One property that is not text makes the server send all of them in Base64.
-function propertiesOf(message) {
-  const text = (encoded) => new TextDecoder().decode(fromBase64(encoded));
-  return new Map(message.properties ?? message.properties_base64?.map((pair) => pair.map(text)));
-}
-
 // This is undefined unless the message is a dead letter.
 export function letterOf(message) {
-  const properties = propertiesOf(message);
+  const properties = new Map(propertiesOf(message).map(([name, value]) => [name, new TextDecoder().decode(bytesOf(value))]));
   const [channel, queue, reason] = ["channel", "subscription", "reason"].map((name) => properties.get(PREFIX + name));
   return channel && queue ? { channel, queue, reason: reason || "no reason given" } : undefined;
 }
 
 // Any producer can set these properties, so a shell must take each name as one word.
-const quoted = (word) => (/^[\w.:@-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+export const quoted = (word) => (/^[\w.:@-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
 export const RedriveHint = ({ channel, queue, from }) => html`<p>
   To send the dead letters of <b><${Text} value=${queue} /></b> back to <${ChannelLink} name=${channel} part="subscriptions" />, run${" "}

@@ -1,49 +1,74 @@
 // Messages of a channel: the newest, from a place on, or live.
 
 import { html, useEffect, useState } from "./vendor/htm-preact.js";
-import { ask, path, query, useEvents, usePoll } from "./api.js";
+import { Refused, ask, path, query, useAction, useEvents, usePoll } from "./api.js";
 import { indented } from "./json.js";
 import { RedriveHints, letterOf } from "./letters.js";
-import { State, Text, Trouble } from "./parts.js";
+import { State, Text, Trouble, channelLink } from "./parts.js";
+import { useSearch } from "./search.js";
 import { Send } from "./send.js";
-import { ZONE, bytes, count, fromBase64, hex, numbered, time, visible, withZone } from "./text.js";
+import { ZONE, bytes, count, hex, moment, numbered, time, withZone } from "./text.js";
+import { BinaryMark, TYPED_VALUE, Value, bytesOf, parameterOf, propertiesOf, typedOf, valueOf, widthOf } from "./values.js";
 
 const SHOWN = 100; // rows; the live tail drops older ones
 const RATE_MS = 3000;
 const WHOLE_BYTES = 1 << 20;
 const LINE = 240; // characters of a payload in its row
 const FORMS = ["text", "JSON", "hex"];
+const FILTERS = ["from", "key", "text", "type", "partition"];
+
+const filtersOf = (fields) => Object.fromEntries(FILTERS.map((name) => [name, fields.get(name) ?? ""]));
+
+// Starts afresh if a link or the back button changes the filters, or if another channel takes the name.
+export function MessagesPart({ name, found }) {
+  const [visit, setVisit] = useState(0);
+  useEffect(() => {
+    const move = () => setVisit((last) => last + 1);
+    addEventListener("hashchange", move);
+    return () => removeEventListener("hashchange", move);
+  }, []);
+  return html`<${Messages} key=${`${found.channel.id} ${visit}`} name=${name} found=${found} />`;
+}
 
 // `mode` is stored, live or paused. Paused keeps the messages of the live tail on the page.
-export function MessagesPart({ name, found }) {
+function Messages({ name, found }) {
   const partitions = found.channel.partitions;
-  const [wanted, setWanted] = useState({ from: "", before: "", key: "", text: "", type: "", partition: "" });
+  const [linked] = useState(() => filtersOf(new URLSearchParams(location.hash.replace(/^[^?]*/, ""))));
+  const [typed, setTyped] = useState({ ...linked, from: withZone(linked.from) });
   const [round, setRound] = useState(0); // a new round reads again, even if the form is unchanged
   const [mode, setMode] = useState("stored");
   const [form, setForm] = useState("text");
   const apply = (fields, next) => {
-    const { from, key, text, type, partition = "" } = Object.fromEntries(new FormData(fields));
+    if (next === "paused") return setMode(next);
+    if (!fields.reportValidity()) return;
+    const filters = filtersOf(new FormData(fields));
+    filters.from = withZone(filters.from);
+    const link = channelLink(name) + query(filters);
+    if (link !== location.hash) history.pushState(null, "", link);
     setMode(next);
-    setWanted({ from: withZone(from), key, text, type, partition, before: "" });
-    if (next === "stored" || mode === "stored") setRound(round + 1);
+    setTyped(filters);
+    // A tail resumes only with the filters for which it has counted.
+    if (next === "stored" || mode === "stored" || query(filters) !== query(typed)) setRound(round + 1);
   };
-  const isAll = partitions > 1 && wanted.partition === "";
-  const isSearch = wanted.text || (isAll && (wanted.key || wanted.type || wanted.from));
+  const { key, text, ...rest } = typed;
+  const wanted = { ...rest, ...parameterOf("key", key), ...parameterOf("text", text) };
+  const isAll = partitions > 1 && typed.partition === "";
+  const isSearch = text || (isAll && (key || typed.type || typed.from));
   const shared = { key: round, name, wanted, form, isAll, partitions };
   return html`<section aria-label="Messages">
     <div class="tools">
       <form class="tools filter" onSubmit=${(event) => (event.preventDefault(), apply(event.target, "stored"))}>
-        <label>From <input name="from" placeholder="any time" list="places" /></label>
+        <label>From <input name="from" defaultValue=${linked.from} placeholder="any time" list="places" /></label>
         <datalist id="places">
           <option value="earliest">the oldest message</option>
           <option value="10m">ten minutes ago</option>
           <option value="1h">an hour ago</option>
         </datalist>
-        <label>Key <input name="key" placeholder="any" /></label>
-        <label>Payload contains <input name="text" placeholder="anything" /></label>
-        <label>Type <input name="type" placeholder="any" /></label>
+        <label>Key <input name="key" defaultValue=${linked.key} placeholder="any" ...${TYPED_VALUE} /></label>
+        <label>Payload contains <input name="text" defaultValue=${linked.text} placeholder="anything" ...${TYPED_VALUE} /></label>
+        <label>Type <input name="type" defaultValue=${linked.type} placeholder="any" /></label>
         ${partitions > 1 &&
-        html`<label>Partition <input name="partition" type="number" min="0" max=${partitions - 1} placeholder="all" /></label>`}
+        html`<label>Partition <input name="partition" defaultValue=${linked.partition} type="number" min="0" max=${partitions - 1} placeholder="all" /></label>`}
         <button>Search</button>
         <button type="button" class="main" onClick=${(event) => apply(event.target.form, mode === "live" ? "paused" : "live")}>
           ${mode === "live" ? "Pause" : mode === "paused" ? "Resume" : "Live"}
@@ -63,83 +88,73 @@ export function MessagesPart({ name, found }) {
       ? html`<${Live} ...${shared} isOn=${mode === "live"} onLeave=${() => setMode("stored")} />`
       : isSearch
         ? html`<${Search} ...${shared} />`
-        : html`<${Stored} ...${shared} onPage=${setWanted} />`}
+        : html`<${Stored} ...${shared} />`}
   </section>`;
 }
 
-// Repeats bounded requests until a page is full, the search has reached the end, or the user stops it.
-function useSearch(route, wanted) {
-  const [state, setState] = useState({ next: wanted.from || "earliest", messages: [], searched: 0, held: [], isOn: true });
-  useEffect(() => {
-    if (!state.isOn) return undefined;
-    const leaving = new AbortController();
-    const limit = SHOWN - state.messages.length;
-    ask(route + query({ ...wanted, from: state.next, limit }), { signal: leaving.signal }).then(
-      (page) => setState({
-        next: page.next,
-        messages: [...state.messages, ...page.messages],
-        searched: state.searched + page.searched,
-        held: [...state.held, ...page.open_transactions],
-        undecoded: page.decode_error || state.undecoded,
-        quota: page.quota_notice,
-        isEnd: page.is_end,
-        isOn: !page.is_end && page.messages.length < limit,
-      }),
-      (error) => error.name !== "AbortError" && setState({ ...state, isOn: false, error }),
-    );
-    return () => leaving.abort();
-  }, [state]);
-  const resume = () =>
-    setState({ ...state, messages: state.messages.length < SHOWN ? state.messages : [], isOn: true, error: null });
-  return [state, () => setState({ ...state, isOn: false }), resume];
+function searchStatus(search, isAll, partitions) {
+  if (search.forward) return "There are more matches";
+  if (search.isDone) return `Reached the end of ${isAll ? `all ${count(partitions)} partitions` : "the partition"}`;
+  const at = isAll && search.next.includes("/") ? ` in partition ${parseInt(search.next, 10)}` : "";
+  if (search.isOn && !search.error) return `Searching${at} …`;
+  return `Paused${at}, before the end${isAll ? ". Later partitions may have earlier matches" : ""}`;
 }
 
 function Search({ name, wanted, form, isAll, partitions }) {
-  const [state, stop, resume] = useSearch(path("channels", name, "messages"), { ...wanted, all_partitions: isAll || "" });
-  const at = isAll && state.next.includes("/") ? ` in partition ${parseInt(state.next, 10)}` : "";
-  const whole = isAll ? `all ${count(partitions)} partitions` : "the partition";
-  const status = state.isEnd ? `Reached the end of ${whole}` : state.isOn ? `Searching${at} …` : `Paused${at}, before the end`;
+  const search = useSearch(path("channels", name, "messages"), { ...wanted, all_partitions: isAll || "" }, SHOWN);
+  const { matches, skipped, isDone } = search;
+  const shown = skipped && matches.length ? `matches ${count(skipped + 1)} to ${count(skipped + matches.length)}` : count(matches.length);
   return html`
     <p class="live" role="status">
-      <${State} kind=${state.isEnd ? "good" : "notice"}>${status}<//>
-      <span>${numbered(state.searched, "message")} searched, ${count(state.messages.length)} shown</span>
-      ${!state.isEnd && html`<button type="button" class="quiet" onClick=${state.isOn ? stop : resume}>
-        ${state.isOn ? "Stop" : "Continue"}
-      </button>`}
-      ${state.held.length > 0 &&
-      html`<span>An open transaction hides newer messages in these partitions: ${state.held.join(", ")}</span>`}
+      <${State} kind=${isDone && !search.forward ? "good" : "notice"}>${searchStatus(search, isAll, partitions)}<//>
+      <span>${numbered(search.searched, "message")} searched, ${shown} shown</span>
+      ${!isDone && html`<button type="button" class="quiet" onClick=${search.toggle}>${search.isOn ? "Stop" : "Continue"}</button>`}
+      ${search.held.length > 0 &&
+      html`<span>An open transaction hides newer messages in these partitions: ${search.held.join(", ")}</span>`}
     </p>
-    <${Trouble} state=${state} />
+    <${Trouble} state=${search} />
     <${Rows}
-      undecoded=${state.undecoded}
-      quota=${state.quota}
+      undecoded=${search.undecoded}
+      quota=${search.quota}
       name=${name}
-      messages=${[...state.messages].sort((one, other) => one.tick - other.tick)}
+      messages=${matches}
       form=${form}
-      empty=${state.isEnd ? "No message matches." : "No match so far."}
+      empty=${!isDone ? "No match so far." : skipped ? "There are no further matches." : "No message matches."}
     />
+    <div class="pages">
+      ${search.back && html`<button type="button" onClick=${search.back}>Older</button>`}
+      ${search.forward && html`<button type="button" onClick=${search.forward}>Newer</button>`}
+    </div>
   `;
 }
 
 function Live({ name, wanted, isOn, form, onLeave }) {
-  const [live, setLive] = useState({ messages: [], count: 0, leftOut: 0, recent: [] });
+  const [live, setLive] = useState({ messages: [], count: 0, leftOut: 0, hasGap: false, recent: [] });
   const add = (event) => {
+    if (!event) return setLive((before) => ({ ...before, hasGap: true }));
     const now = Date.now();
     setLive((before) => ({
-      messages: [...event.messages.reverse(), ...before.messages].slice(0, SHOWN),
+      ...before,
+      messages: [...event.messages.toReversed(), ...before.messages].slice(0, SHOWN),
       count: before.count + event.count,
-      leftOut: before.leftOut + event.left_out,
+      leftOut: before.leftOut + event.count - Math.min(event.messages.length, SHOWN),
       recent: [...before.recent, [now, event.count]].filter(([at]) => at > now - RATE_MS),
     }));
   };
-  const { key, text, type, partition } = wanted;
-  const stream = useEvents(`${path("channels", name, "tail")}${query({ key, text, type, partition })}`, isOn, add);
+  // The rate must also fall when no event arrives.
+  useEffect(() => {
+    const timer = live.recent.length && setTimeout(() => setLive((before) => ({ ...before, recent: [] })), RATE_MS);
+    return () => clearTimeout(timer);
+  }, [live.recent]);
+  const stream = useEvents(path("channels", name, "tail"), wanted, isOn, add);
   const rate = live.recent.reduce((sum, [, found]) => sum + found, 0) / (RATE_MS / 1000);
+  const [kind, status] = stream.error ? ["problem", "Not connected"] : isOn ? ["good", "Live"] : ["plain", "Paused"];
   return html`
     <p class="live">
-      <${State} kind=${isOn ? "good" : "plain"}>${isOn ? "Live" : "Paused"}<//>
-      <span>${numbered(live.count, "message")} received${isOn && `, ${count(rate)}/s`}</span>
+      <${State} kind=${kind}>${status}<//>
+      <span>${numbered(live.count, "message")} received${kind === "good" && `, ${count(rate)}/s`}</span>
       ${live.leftOut > 0 && html`<span>${count(live.leftOut)} skipped to keep up</span>`}
+      ${live.hasGap && html`<span>Messages from a pause may be missing, and could not be counted. A search finds them.</span>`}
       ${!isOn && html`<button type="button" class="quiet" onClick=${onLeave}>Back to stored messages</button>`}
     </p>
     <${Trouble} state=${stream} />
@@ -147,7 +162,8 @@ function Live({ name, wanted, isOn, form, onLeave }) {
   `;
 }
 
-function Stored({ name, wanted, form, isAll, partitions, onPage }) {
+function Stored({ name, wanted: first, form, isAll, partitions }) {
+  const [wanted, onPage] = useState(first);
   const asked = { ...wanted, all_partitions: isAll || "", limit: SHOWN };
   const state = usePoll(path("channels", name, "messages") + query(asked), 0);
   const found = state.found;
@@ -158,6 +174,7 @@ function Stored({ name, wanted, form, isAll, partitions, onPage }) {
   const unread = found.unread_partitions.length;
   const covered = unread ? `the ${count(partitions - unread)} of ${count(partitions)} partitions that were read in time` : "each partition";
   return html`
+    <${Trouble} state=${state} />
     ${isAll && html`<p class="lead">These are the newest messages of ${covered}. To see more, search or choose a partition.</p>`}
     ${isShort && html`<p role="status">There may be more messages. Continue with “${isNewest ? "Older" : "Newer"}”.</p>`}
     <${Rows} name=${name} messages=${messages} undecoded=${found.decode_error} quota=${found.quota_notice} form=${form} empty="No messages." />
@@ -186,6 +203,20 @@ function broadcastText({ id, key, is_barrier: isBarrier, partitions }) {
   return `Barrier ${named} across ${numbered(partitions.length, "partition")}, which a replica applies once`;
 }
 
+const keyOf = (message) => message.decoded_key ?? valueOf(message, "key");
+const timeOf = (message) => time(message.tick / 1000, { exact: true });
+
+// Each row is a grid of its own, so the columns get their widths, in characters, from all rows.
+function widthsOf(messages) {
+  const widest = (cellOf, least, most) => Math.min(Math.max(least, ...messages.map((one) => widthOf(cellOf(one)))), most);
+  return {
+    "--offset": widest((one) => String(one.offset), 6, 20),
+    "--time": widest(timeOf, 12, 23),
+    "--key": widest(keyOf, 4, 44),
+    "--type": widest((one) => one.type, 4, 32),
+  };
+}
+
 function Rows({ name, messages, form, empty, undecoded, quota }) {
   const reason = undecoded || messages.find((message) => message.decode_error)?.decode_error;
   const warning = html`
@@ -193,9 +224,9 @@ function Rows({ name, messages, form, empty, undecoded, quota }) {
     ${reason && html`<p class="trouble" role="alert">At least one message could not be decoded: <${Text} value=${reason} /></p>`}
   `;
   if (!messages.length) return html`${warning}<p class="empty">${empty}</p>`;
-  return html`${warning}<${RedriveHints} name=${name} messages=${messages} /><div class="messages">
+  return html`${warning}<${RedriveHints} name=${name} messages=${messages} /><div class="messages" style=${widthsOf(messages)}>
     <div class="row head" aria-hidden="true">
-      <span>Partition</span><span>Offset</span><span>Time (${ZONE})</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
+      <span>Partition</span><span>Offset</span><span title=${ZONE}>Time</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
     </div>
     <ol>
       ${withBarriersOnce(messages).map(
@@ -207,42 +238,26 @@ function Rows({ name, messages, form, empty, undecoded, quota }) {
   </div>`;
 }
 
-const dataOf = (message) =>
-  message.payload_base64 === undefined
-    ? new TextEncoder().encode(message.payload)
-    : fromBase64(message.payload_base64);
+const dataOf = (message) => bytesOf(valueOf(message, "payload"));
 
-// This is undefined if the payload is to be shown as bytes.
-const textOf = (message, form) => (form === "hex" ? undefined : (message.decoded_payload ?? message.payload));
+const payloadOf = (message, form) => (form === "hex" ? dataOf(message) : (message.decoded_payload ?? valueOf(message, "payload")));
 
-function payloadText(message, form) {
-  const text = textOf(message, form);
-  if (text === undefined) return hex(dataOf(message));
-  return visible(form === "JSON" ? indented(text) : text);
-}
-
-function lineOf(message, form) {
-  const text = textOf(message, form);
-  if (text === undefined) {
-    const data = dataOf(message).slice(0, 48);
-    return [...data].map((value) => value.toString(16).padStart(2, "0")).join(" ");
-  }
-  return visible(text.slice(0, LINE).replace(/\s+/g, " "));
+function lineOf(payload) {
+  return typeof payload === "string" ? payload.slice(0, LINE).replace(/[ \t\r\n]+/g, " ") : payload.slice(0, LINE / 3);
 }
 
 function Row({ name, message, form }) {
   const [isOpen, setOpen] = useState(false);
-  const key = message.decoded_key ?? message.key_base64 ?? message.key;
-  const letter = letterOf(message);
+  const [key, letter] = [keyOf(message), letterOf(message)];
   return html`<details open=${isOpen} onToggle=${(event) => setOpen(event.target.open)}>
     <summary class="row">
-      <span>${message.partition ?? 0}</span>
-      <span>${message.offset ?? "–"}</span>
-      <span>${time(message.tick / 1000, { exact: true })}</span>
-      <span>${key && html`<${Text} value=${key} />`}</span>
+      <span data-label="partition">${message.partition ?? 0}</span>
+      <span data-label="offset">${message.offset ?? "–"}</span>
+      <span>${timeOf(message)}</span>
+      <span>${key && html`<${Value} value=${key} />`}</span>
       <span>${message.type && html`<${Text} value=${message.type} />`}</span>
       <span>${bytes(message.size_bytes)}</span>
-      <span class="payload"><bdi>${lineOf(message, form)}</bdi></span>
+      <span class="payload"><${Value} value=${lineOf(payloadOf(message, form))} gap=" " /></span>
       ${message.broadcast && html`<span class="reason"><${Text} value=${broadcastText(message.broadcast)} /></span>`}
       ${letter && html`<span class="reason">Failed in <${Text} value=${letter.queue} />: <${Text} value=${letter.reason.replace(/\s+/g, " ")} /></span>`}
     </summary>
@@ -250,36 +265,38 @@ function Row({ name, message, form }) {
   </details>`;
 }
 
+async function readWhole(name, { place: from, partition = 0, tick }) {
+  const found = await ask(path("channels", name, "messages") + query({ from, partition, limit: 1, payload_bytes: WHOLE_BYTES }));
+  const [whole] = found.messages;
+  if (whole?.place === from && whole.tick === tick) return whole;
+  throw new Refused("not_found", whole || found.is_end ? "this message has been removed" : "the message did not arrive in time: try again");
+}
+
 function Whole({ name, message, form }) {
-  const [whole, setWhole] = useState(message);
-  const [trouble, setTrouble] = useState("");
-  const schema = whole.schema_id ? [["schema", whole.decode_error ?? String(whole.schema_id)]] : [];
-  const properties = [["seq", message.place || "none"], ...schema, ...(whole.properties ?? whole.properties_base64 ?? [])];
-  const isCut = dataOf(whole).length < whole.size_bytes || new TextEncoder().encode(whole.decoded_payload).length < whole.decoded_bytes;
-  const read = async () => {
-    try {
-      const { place: from, partition = 0 } = message;
-      const wanted = { from, partition, limit: 1, payload_bytes: WHOLE_BYTES };
-      const found = await ask(`${path("channels", name, "messages")}${query(wanted)}`);
-      setWhole(found.messages[0] ?? whole);
-    } catch (error) {
-      setTrouble(error.message);
-    }
-  };
+  const reading = useAction(() => readWhole(name, message));
+  const whole = reading.found ?? message;
+  const [key, payload, properties] = [keyOf(whole), payloadOf(whole, form), propertiesOf(whole)];
+  const shown = (value) => html`<${Value} value=${form === "hex" ? bytesOf(value) : value} />`;
+  const isCut = dataOf(whole).length < whole.size_bytes || bytesOf(whole.decoded_payload ?? "").length < whole.decoded_bytes;
+  const sameKey = key && channelLink(name) + query({ key: typedOf(key) });
+  const fields = [
+    ["Key", key && html`${shown(form === "hex" ? valueOf(whole, "key") : key)} <a href=${sameKey}>Find this key</a>`],
+    ["Type", whole.type && html`<${Text} value=${whole.type} />`],
+    ["Time", `${moment(whole.tick / 1000)}${timeOf(whole).slice(-4)} (${ZONE})`],
+    ["Seq", whole.place || "none"],
+    ["Schema", whole.schema_id && html`<${Text} value=${whole.decode_error ?? whole.schema_id} />`],
+    ["Properties", properties.length && properties.map(([each, value]) => html`<div><${Value} value=${each} /> = ${shown(value)}</div>`)],
+  ];
   return html`<div class="whole">
-    <dl class="facts">
-      ${properties.map(
-        ([key, value]) => html`<div>
-          <dt><${Text} value=${key} /></dt>
-          <dd><${Text} value=${value} /></dd>
-        </div>`,
-      )}
-    </dl>
-    <pre tabindex="0" aria-label="Payload"><bdi>${payloadText(whole, form)}</bdi></pre>
+    <dl class="fields">${fields.filter(([, value]) => value).map(([title, value]) => html`<dt>${title}</dt><dd>${value}</dd>`)}</dl>
+    <pre tabindex="0" aria-label="Payload" class=${typeof payload === "string" ? "" : "dump"}>${typeof payload === "string"
+      ? html`<${Text} value=${form === "JSON" ? indented(payload) : payload} />`
+      : html`<${BinaryMark} />${`\n${hex(payload)}`}`}</pre>
     ${isCut &&
     message.place &&
-    whole === message &&
-    html`<button type="button" onClick=${read}>Load more of this ${bytes(whole.size_bytes)} payload</button>`}
-    ${trouble && html`<p class="trouble" role="alert"><${Text} value=${trouble} /></p>`}
+    !reading.found &&
+    html`<button type="button" disabled=${reading.isBusy} onClick=${reading.run}>Load more of this ${bytes(whole.size_bytes)} payload</button>`}
+    ${isCut && reading.found && html`<p class="lead">The console shows only the first ${bytes(WHOLE_BYTES)} of a payload.</p>`}
+    <${Trouble} state=${reading} />
   </div>`;
 }

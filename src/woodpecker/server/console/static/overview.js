@@ -20,7 +20,7 @@ export function OverviewPage() {
   return html`
     <h1>Overview</h1>
     <${Trouble} state=${state} />
-    ${found && html`<${Attention} found=${found} />`}
+    ${found && (!state.error || found.needs.length > 0) && html`<${Attention} found=${found} />`}
     ${found?.has_service && found.channels === 0 && !found.needs.some((need) => need.level === "problem") && html`<${FirstSteps} />`}
     ${found?.has_service && html`<${Flow} found=${found} />`}
     ${found && html`<div class="halves">

@@ -2,7 +2,8 @@
 
 import { html, useRef } from "./vendor/htm-preact.js";
 import { change, path, useAction } from "./api.js";
-import { State, Text, Trouble } from "./parts.js";
+import { quoted } from "./letters.js";
+import { Command, State, Text, Trouble } from "./parts.js";
 
 export function Send({ name, partitions, onSent }) {
   const dialog = useRef(null);
@@ -29,6 +30,9 @@ export function Send({ name, partitions, onSent }) {
         <div aria-live="polite">
           ${sending.found && html`<p><${State} kind="good">Sent to partition ${sending.found.partition}.<//></p>`}
           <${Trouble} state=${sending} />
+          ${sending.error?.code === "too_large" &&
+          html`<p>This message is too large for the console, and was not sent. Send it from a file, in which each line is one message:</p>
+            <${Command} text=${`woodpecker produce ${quoted(name)} FILE`} />`}
         </div>
         <div class="pages">
           <button class="main" disabled=${sending.isBlocked}>${sending.isBusy ? "Sending …" : "Send"}</button>

@@ -73,12 +73,32 @@ export function withZone(typed) {
   return `${text}${hour ? "" : "T00:00"}${offset}`;
 }
 
-// Control characters as pictures; marks that turn the direction of text around by their number.
-const UNSEEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u061c\u200b-\u200f\u2028-\u202e\u2060-\u2069\ufeff]/g;
+const JOINING = String.raw`[[\p{L}\p{M}]&&[${"Arab Syrc Nkoo Mong Deva Beng Guru Gujr Orya Taml Telu Knda Mlym Sinh Mymr Khmr"
+  .split(" ")
+  .map((script) => String.raw`\p{scx=${script}}`)
+  .join("")}]&&[^\p{sc=Common}\p{DI}\u0300-\u036f]]`;
 
+// Invisible characters that are part of the spelling, or of an emoji, at the place where they stand.
+const NEEDED = new RegExp(
+  [
+    String.raw`(?<=${JOINING})[\u200c\u200d](?=${JOINING})`,
+    String.raw`(?<=[\u094d\u09cd\u0d4d\u0dca])[\u200c\u200d]`, // after a virama, also at the end of a word
+    String.raw`(?<=\p{ExtPict}[\ufe0f\p{EMod}]?)\u200d(?=\p{ExtPict})`,
+    String.raw`(?<=\p{ExtPict})[\ufe0e\ufe0f]|(?<=[\d#*])\ufe0f(?=\u20e3)`,
+    String.raw`(?<=\p{sc=Han})[\ufe00-\ufe02\u{e0100}-\u{e011f}]`,
+  ].join("|"),
+  "vy",
+);
+
+// The flags of England, Scotland and Wales consist of invisible tags, so they are matched as a whole.
+const UNSEEN = /(\p{RGI_Emoji_Tag_Sequence})|[[\p{Cc}\p{DI}\u2028\u2029\ufff9-\ufffb]--[\t\n]]/gv;
+
+// Shows control characters as pictures. Others that hide in a text or turn it around appear as their numbers.
 export function visible(text) {
-  return text.replace(UNSEEN, (character) => {
-    const code = character.charCodeAt(0);
+  return text.replace(UNSEEN, (character, flag, at) => {
+    NEEDED.lastIndex = at;
+    if (flag || NEEDED.test(text)) return character;
+    const code = character.codePointAt(0);
     if (code < 0x20) return String.fromCharCode(0x2400 + code);
     return code === 0x7f ? "\u2421" : `\u27e8U+${code.toString(16).toUpperCase().padStart(4, "0")}\u27e9`;
   });
