@@ -138,14 +138,14 @@ def test_a_shorter_retention_shows_what_it_removes_and_who_holds_it(browser, ser
         click(dialog, "Preview")
         expect(dialog.get_by_role("alert")).to_contain_text("such as 250ms, 1h30m or 7d")
         while (
-            "remove 20 "
+            " 20 messages"
             not in post(service, "admin", "/channels/pay.old/retention?age=1")[1]["effect"]
         ):
             page.wait_for_timeout(200)
         dialog.get_by_label("Maximum age").fill("1s")
         dialog.get_by_label("Maximum size").fill("1MiB")
         click(dialog, "Preview")
-        expect(dialog).to_contain_text("remove 20 messages (200 B) now")
+        expect(dialog).to_contain_text("remove up to 20 messages (200 B) now")
         expect(dialog).to_contain_text("needed by 1 consumer (mail)")
         expect(dialog).to_contain_text("beyond 1.0 MiB")
         dialog.get_by_label("to confirm").press("Enter")
@@ -369,6 +369,19 @@ def test_an_address_with_a_stray_percent_sign_says_what_is_wrong(browser, servic
         expect(page.get_by_role("alert").first).to_contain_text("'100%'")
 
 
+def test_the_page_of_a_partition_labels_its_messages_with_its_number(browser, service):
+    async def send(client):
+        channel = await client.create_channel("pay.events", partitions=2)
+        async with channel.partition(1).producer() as producer:
+            await producer.send(b"second")
+
+    with_client(service, send)
+    with visiting(browser, service, "reader", "channels/pay.events:1") as page:
+        expect(page.locator(".messages summary > span").first).to_have_text("1")
+        expect(page.locator("h1")).to_have_text("pay.events")
+        expect(page.get_by_label("Partition", exact=True)).to_have_value("1")
+
+
 def test_the_settings_show_only_the_users_own_attributes(browser, service):
     create(service, "pay.set", compact=True, protected=True, attributes={"kafka-team": "data"})
     with visiting(browser, service, "reader", "channels/pay.set/settings") as page:
@@ -376,9 +389,12 @@ def test_the_settings_show_only_the_users_own_attributes(browser, service):
 
 
 def test_a_long_name_fits_a_phone_on_its_page_and_in_its_dialogs(browser, service):
-    create(service, LONG, 1)
-    with visiting(browser, service, "admin", f"channels/{LONG}") as page:
+    create(service, LONG, 1, subscription=LONG)
+    with visiting(browser, service, "admin", f"channels/{LONG}/subscriptions") as page:
+        expect(page.get_by_role("button", name="Reset subscription")).to_be_in_viewport(ratio=1)
         page.set_viewport_size({"width": 360, "height": 740})
+        for link in ("Doctor", "Settings"):
+            expect(page.get_by_role("link", name=link)).to_be_in_viewport(ratio=1)
         click(page, f"Delete channel {LONG}")
         dialog = page.get_by_role("dialog")
         expect(dialog.get_by_label("to confirm")).to_be_visible()

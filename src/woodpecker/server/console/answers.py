@@ -205,7 +205,7 @@ class Channel(Answer):
     ``mirror_of`` has the addresses of the source while the channel is a read-only mirror.
     With ``settings_withheld``, the user may not see the settings, which then appear as unset.
     ``mode`` is the one that it was created with, or null if it follows the cluster's.
-    ``partition_of`` names the whole channel if this is one partition of it, such as ``orders:1``.
+    ``partition_of`` names the channel of a partition such as ``orders:1``, if the user may read all of it.
     """
 
     name: str

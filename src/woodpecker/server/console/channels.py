@@ -171,6 +171,7 @@ def _filter_text(where: Where) -> str:
 
 def _channel(backend: Backend, info: ChannelInfo) -> answers.Channel:
     policy, source = policy_of(info.attributes), source_of(info.attributes)
+    may_read_whole = info.topic and backend.reception.allows(Action.READ, info.topic)
     return answers.Channel(
         name=info.name,
         id=info.vcid,
@@ -184,6 +185,6 @@ def _channel(backend: Backend, info: ChannelInfo) -> answers.Channel:
         settings_withheld=info.settings_withheld,
         protected=is_protected(info.attributes),
         mode=mode_of(info.attributes) or None,
-        partition_of=info.topic or None,
+        partition_of=info.topic if may_read_whole else None,
         may_read=backend.reception.allows(Action.READ, info.name, info.topic),
     )

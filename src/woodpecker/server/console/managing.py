@@ -202,8 +202,9 @@ async def _expiring(backend: Backend, info: ChannelInfo, age_s: int, typed: str)
         channel = await client.open_channel(info.name)
         async with in_time(backend, channel, PREVIEW_S):
             old = await _older(channel, before)
+    bound = "up to " if old.behind and old.is_exact else ""
     text = (
-        f"This will remove {_messages(old.messages, old.bytes, is_exact=old.is_exact)} now, and "
+        f"This will remove {bound}{_messages(old.messages, old.bytes, is_exact=old.is_exact)} now, and "
         f"all others once they are older than {age}."
     )
     if old.behind:

@@ -1,6 +1,6 @@
 // Channels: the list, and the page of one channel with its tabs.
 
-import { html } from "./vendor/htm-preact.js";
+import { html, useEffect } from "./vendor/htm-preact.js";
 import { path, usePoll } from "./api.js";
 import { Listing } from "./listing.js";
 import { CreateChannel, ManageChannel } from "./manage.js";
@@ -56,9 +56,9 @@ export const ChannelsPage = () => html`
     empty=${(isSearch) =>
       isSearch ? "No channel has this prefix." : "There are no channels yet, or none that you may see."}
     columns=${[
-      ["Channel", (channel) => (channel.may_read ? html`<${ChannelLink} name=${channel.name} />` : html`<${Text} value=${channel.name} />`), "name"],
+      ["Channel", (channel) => (channel.may_read ? html`<${ChannelLink} name=${channel.name} />` : html`<${Text} value=${channel.name} />`)],
       ["Partitions", (channel) => count(channel.partitions), "number"],
-      ["Retention", kept],
+      ["Retention", kept, "wraps"],
       ["Mode", (channel) => channel.mode],
       ["", (channel) => html`<${ManageChannel} channel=${channel} />`],
     ]}
@@ -67,20 +67,24 @@ export const ChannelsPage = () => html`
 
 export function ChannelPage({ name, session, part = "" }) {
   const state = usePoll(path("channels", name), 5000);
-  const found = state.found;
+  // A partition such as orders:1 is shown as a part of its channel, where it has its own number.
+  const whole = state.found?.channel.partition_of;
+  const found = whole ? null : state.found;
+  useEffect(() => {
+    if (whole) location.replace(channelLink(whole, part) + (part ? "" : `?partition=${name.slice(whole.length + 1)}`));
+  }, [whole]);
   const isSingle = found?.channel.partitions === 1;
   const [current, , Part] = TABS.find(([tab]) => tab === part) ?? TABS[0];
   return html`
     <p class="above"><a href="#/channels">Channels</a></p>
     <div class="title">
       <h1><${Text} value=${name} /></h1>
-      ${found && !found.channel.partition_of && html`<${ManageChannel} channel=${found.channel} kind="plain" />`}
+      ${found && html`<${ManageChannel} channel=${found.channel} kind="plain" />`}
     </div>
     <${Trouble} state=${state} />
     ${found && html`<${Facts}
       facts=${[
-        ["Partition of", found.channel.partition_of && html`<${ChannelLink} name=${found.channel.partition_of} />`],
-        ["Partitions", !found.channel.partition_of && html`<a href=${channelLink(name, "partitions")}>${count(found.channel.partitions)}</a>`],
+        ["Partitions", html`<a href=${channelLink(name, "partitions")}>${count(found.channel.partitions)}</a>`],
         ["Read-only mirror of", found.channel.mirror_of && html`<${Text} value=${found.channel.mirror_of} />`],
         ["Mirror", found.mirror && html`<${MirrorState} mirror=${found.mirror} />`],
         ["Last complete", found.mirror && moment(found.mirror.complete_at_ms)],

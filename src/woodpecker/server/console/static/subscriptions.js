@@ -28,7 +28,7 @@ function useLag(lagsOf) {
 const LagChart = ({ title, points }) => html`<div class="charts one"><${Chart}
   title=${`${title}, since you opened this page`}
   points=${points}
-  lines=${[{ colour: "--line-1", isFilled: true, name: "messages", now: count(points[1]?.at(-1) ?? 0) }]}
+  lines=${[{ colour: "--line-1", isFilled: true, name: points[1]?.at(-1) === 1 ? "message" : "messages", now: count(points[1]?.at(-1) ?? 0) }]}
   format=${short}
 /></div>`;
 
@@ -141,7 +141,7 @@ function QueuesPart({ name, found, isSplit }) {
         counted("Ever failed", "dead"),
         counted("Workers", "workers"),
         ["Dead letters", ofSum(({ queue }) => (queue.dead_letters ? html`<${ChannelLink} name=${queue.dead_letters} />` : "dropped"))],
-        ["Settings", ofSum((each) => settingsOf(each.queue))],
+        ["Settings", ofSum((each) => settingsOf(each.queue)), "wraps"],
         ["", ofSum((each) => html`<${ResetSubscription} channel=${name} name=${each.name} />`)],
       ]}
     />
