@@ -282,7 +282,8 @@ def test_times_are_read_in_the_zone_that_the_page_names(browser: Browser, servic
         for typed in (f"{earlier:%Y-%m-%d %H:%M}", listed):
             with page.expect_response("**/messages?from=*") as response:
                 _search(page, "From", typed)
-            assert len(response.value.json()["messages"]) == 1
+            # Chromium may not keep the body of a response that the page reads as a stream.
+            assert len(page.request.get(response.value.url).json()["messages"]) == 1
         _open(page, service, "channels/orders/subscriptions")
         page.get_by_role("row", name="mail").get_by_role("button", name="Reset").click()
         dialog = page.get_by_role("dialog")
