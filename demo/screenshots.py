@@ -189,15 +189,15 @@ async def load(page: Page, address: str, path: str) -> None:
     await page.reload(wait_until="networkidle", timeout=60_000)
 
 
-async def visit(page: Page, address: str, key: str, directory: Path) -> None:
+async def visit(page: Page, address: str, key: str, directory: Path | None) -> None:
     """Log in and open every page and dialog."""
 
     async def save(name: str, text: str) -> None:
         await expect(page.locator("body")).to_contain_text(text, timeout=60_000)
         await expect(page.get_by_text("Loading …")).to_have_count(0, timeout=60_000)
-        for width in WIDTHS:
+        for width in WIDTHS if directory else ():
             await page.set_viewport_size({"width": width, "height": 800})
-            await page.screenshot(path=directory / f"{name}-{width}.png")
+            await page.screenshot(path=f"{directory}/{name}-{width}.png")
             if await page.evaluate("document.documentElement.scrollWidth > innerWidth"):
                 print(f"the page {name} is wider than {width} pixels", file=sys.stderr)
         if problems := await page.get_by_role("alert").all_inner_texts():
@@ -245,7 +245,7 @@ async def take_for_readme(page: Page, address: str) -> None:
     await page.screenshot(path=DOCS / "console-channel.png")
 
 
-async def look(browser_path: str, directory: Path, pictures: Path) -> None:
+async def look(browser_path: str, directory: Path, pictures: Path | None) -> None:
     """Start the service, put it to work, and take the pictures."""
     tls = make_certificates(directory / "certificates")
     files = {"tls_cert": tls.client_certificate_file, "tls_key": tls.client_key_file}
@@ -282,7 +282,7 @@ def main() -> None:
     if browser_path is None:
         sys.exit("no browser found: apt-get install chromium fonts-inter, or set CHROMIUM")
     with tempfile.TemporaryDirectory(prefix="shop-") as directory:
-        asyncio.run(look(browser_path, Path(directory), wanted or Path(directory)))
+        asyncio.run(look(browser_path, Path(directory), wanted))
 
 
 if __name__ == "__main__":
