@@ -7,6 +7,7 @@ import sys
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, suppress
+from itertools import takewhile
 from reprlib import repr as brief
 from typing import Literal
 
@@ -18,7 +19,14 @@ from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.common.formats import MessageFormat
 from woodpecker.cli.common.output import bytes_text, counted, warn
 from woodpecker.cli.common.sources import Source
-from woodpecker.errors import InvalidRequest, Overloaded, WoodpeckerError
+from woodpecker.errors import (
+    Fenced,
+    InvalidRequest,
+    OutcomeUnknown,
+    Overloaded,
+    ProducerExpired,
+    WoodpeckerError,
+)
 from woodpecker.log.entry import Entry
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Item, Message, as_message, item_of
@@ -29,6 +37,7 @@ from woodpecker.streaming.core.write.producer_names import name_of
 CHUNK_BYTES = 256 << 10
 LARGE_BYTES = 1 << 20  # above it a message is waited for by itself
 BATCH_BYTES = 8 << 20  # of one call within a transaction
+MAY_BE_STORED = (OutcomeUnknown, Fenced, ProducerExpired)
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,15 +136,31 @@ async def send_input(client: StreamingClient, request: ProduceOptions) -> Produc
             await sender.put_if(request.condition, await _batch(client, feed, request))
             return sender.durable()
         try:
-            async for messages in _messages(feed, request):
+            chunks = _messages(feed, request)
+            async for messages in chunks if channel.compaction is None else _with_keys(chunks):
                 await sender.put(messages)
             return await sender.finish()
         except WoodpeckerError as error:
-            error.args = (f"{error} ({_so_far(sender.durable())})",)
+            await sender.wait_for_outcomes()
+            error.args = (f"{error} ({sender.account()})",)
             raise
         except asyncio.CancelledError:
-            print(f"woodpecker: stopped; {_so_far(sender.durable())}", file=sys.stderr)
+            print(f"woodpecker: stopped; {sender.account()}", file=sys.stderr)
             raise
+
+
+async def _with_keys(chunks: AsyncIterator[list[Item]]) -> AsyncIterator[list[Item]]:
+    """End at a message without a key. The leader would refuse it, but store those behind it."""
+    count = 0
+    async for messages in chunks:
+        keyed = list(takewhile(lambda one: not isinstance(one, bytes) and one.key, messages))
+        yield keyed
+        count += len(keyed)
+        if len(keyed) < len(messages):
+            raise InvalidRequest(
+                f"message {count + 1} of the input has no key, and this channel is compacted, so "
+                "every message needs a key"
+            )
 
 
 class _Sender:
@@ -199,6 +224,21 @@ class _Sender:
             epoch=self._session.epoch,
             partitions=self._partitions,
         )
+
+    async def wait_for_outcomes(self) -> None:
+        """Wait for all, also behind one that has failed."""
+        await asyncio.gather(*self._in_flight, return_exceptions=True)
+
+    def account(self) -> str:
+        """Say which messages are stored, for a user who has to send the others."""
+        count, rest = self.durable().count, self._in_flight
+        ended = [future.exception() for future in rest if future.done() and not future.cancelled()]
+        stored = ended.count(None)
+        unknown = len(rest) - len(ended) + sum(isinstance(error, MAY_BE_STORED) for error in ended)
+        text = f"sent so far: {counted(count, 'message')}"
+        if stored:
+            text += f"; {stored:,} of the next {len(rest):,} are stored too"
+        return f"{text}; {unknown:,} more may be stored" if unknown else text
 
     async def _settle(self) -> None:
         while self._in_flight:
@@ -339,9 +379,3 @@ def _input_position(position: Position | None) -> InputPosition | None:
     return InputPosition(
         seq=position.seq, index=position.index, tick=position.tick, position=position.to_string()
     )
-
-
-def _so_far(done: Produced) -> str:
-    if done.first is None or done.last is None:
-        return "nothing was acknowledged"
-    return f"sent so far: {counted(done.count, 'message')}"
