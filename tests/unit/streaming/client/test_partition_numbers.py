@@ -66,3 +66,24 @@ def test_the_blocking_api_gives_each_job_a_key_of_its_own():
                 job = next(jobs)
                 keys.append((job.partition_number, job.offset))
         assert keys == [(0, 0), (1, 0), (2, 0)]
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@on_virtual_time
+async def test_ack_finds_the_partition_of_a_message_or_says_what_to_give(partitions):
+    async with service("c") as (_, admin, _):
+        channel = await admin.create_channel("c", partitions=partitions)
+        other = await admin.create_channel("other", partitions=4)
+        last = channel.partition(partitions - 1)
+        for handle in (last, other.partition(3)):
+            async with handle.producer() as producer:
+                await producer.send(b"job")
+        async with channel.subscribe("plain") as subscription:
+            message = await anext(subscription)
+            for wrong in ([message], None, 0):
+                with pytest.raises(wp.InvalidRequest, match="give one message or its position"):
+                    await subscription.ack(wrong)
+            with pytest.raises(wp.InvalidRequest, match="another partition"):
+                await subscription.ack(await consumed(other))
+            await subscription.ack(await consumed(last))
+        assert (await channel.lag("plain")).messages == 0

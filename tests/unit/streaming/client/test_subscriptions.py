@@ -297,3 +297,30 @@ def test_broken_at_every_point(name: str) -> None:
     while run(broken(at)):
         at += 1
     assert at > 10
+
+
+@pytest.mark.parametrize("method", ["ack", "ack_through"])
+@on_virtual_time
+async def test_only_what_was_taken_can_be_acknowledged(method: str) -> None:
+    async with serving() as (service, client):
+        service.put(*(b"%d" % number for number in range(6)))
+        channel = await client.open_channel("orders")
+        read = [message async for message in channel.consume(end="tail")]
+        async with channel.subscribe("mailer") as sub:
+            await sub.ack([await anext(sub) for _ in range(3)][2])
+        async with channel.subscribe("mailer") as sub:
+            acknowledge = getattr(sub, method)
+            await anext(sub)
+            for untaken in (read[1], read[1].position, read[3].position, read[5]):
+                with pytest.raises(InvalidRequest, match="not delivered"):
+                    await acknowledge(untaken)
+            await sub.ack(read[2])  # the earlier consumer has acknowledged it
+            with pytest.raises(InvalidRequest, match="not delivered"):
+                await sub.ack_through(read[2])
+            for taken in (read[0], read[0].position):
+                await acknowledge(taken)
+            assert sub.position == read[1].position
+            assert [(await anext(sub)).payload for _ in range(2)] == [b"1", b"3"]
+            await acknowledge(read[3].position)
+            with pytest.raises(InvalidRequest, match="not delivered"):
+                await acknowledge(read[4].position)

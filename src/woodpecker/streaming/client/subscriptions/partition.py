@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from bisect import bisect_right
+from bisect import bisect_left
+from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
@@ -39,7 +40,15 @@ from woodpecker.streaming.client.wakeup import Turns, Wakeup
 from woodpecker.streaming.core.channels.growth import Cuts, count_at
 from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.subscriptions.acks import Acks, Key, Place
-from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
+from woodpecker.streaming.core.values import (
+    ANYTHING,
+    NO_STOP,
+    PartitionId,
+    Position,
+    Start,
+    StartForm,
+    Where,
+)
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import CommitCursor, CursorState, OpenCursor
 
@@ -72,21 +81,21 @@ class Whole(NamedTuple):
     ended: set[int]
 
 
-class Gathered(NamedTuple):
-    """The deliveries of one partition that were polled ahead of the program.
+class HandedOut(NamedTuple):
+    """The stored messages of one partition in a handout, which the program may not have taken yet.
 
     Attributes:
-        keys, starts: the key of each one's first message, and its index in the handout.
+        places, indexes: the place of each message, and its index in the handout.
     """
 
     handout: Handout[Message]
-    keys: list[Key]
-    starts: list[int]
+    places: list[Place]
+    indexes: list[int]
 
-    def has_begun(self, key: Key) -> bool:
-        """Whether the program has come to the delivery with this key."""
-        at = bisect_right(self.keys, key)
-        return not at or self.starts[at - 1] < self.handout.taken
+    def is_taken_through(self, key: Key) -> bool:
+        """Whether the program has taken all of them up to and including this key."""
+        count = bisect_left(self.places, (key[0], key[1] + 1))
+        return not count or self.indexes[count - 1] < self.handout.taken
 
 
 class PartitionSubscription:
@@ -126,7 +135,9 @@ class PartitionSubscription:
         self._asked_at: Position | None = None  # where it last asked the leader for its progress
         self._committer: asyncio.Task[None] | None = None
         self._error: WoodpeckerError | None = None
-        self._gathered: Gathered | None = None
+        self._polled: deque[list[Place]] = deque()  # of each delivery on its way into a handout
+        self._handed_out = HandedOut(Handout(), [], [])
+        self._own_origin: PartitionId | None = None  # only this subscription's messages have it
 
     def __str__(self) -> str:
         done = self._committed
@@ -231,26 +242,29 @@ class PartitionSubscription:
             )
         return None
 
-    def note_gathered(self, handout: Handout[Message], start: int, first: Message) -> None:
-        """Refuse to acknowledge a delivery until the program has come to its ``first`` message."""
-        if not first.is_ephemeral:
-            if self._gathered is None or self._gathered.handout is not handout:
-                self._gathered = Gathered(handout, [], [])
-            # Other threads may be looking, and expect a start for each key.
-            self._gathered.starts.append(start)
-            self._gathered.keys.append(_place_of(first)[:2])
+    def note_handed_out(self, handout: Handout[Message], start: int) -> None:
+        """Note at which index of a handout the next of the polled deliveries begins."""
+        places = self._polled.popleft()
+        if self._handed_out.handout is not handout:
+            self._handed_out = HandedOut(handout, [], [])
+        # Other threads may be looking, and expect an index for each place.
+        self._handed_out.indexes.extend(range(start, start + len(places)))
+        self._handed_out.places.extend(places)
 
-    def _was_given(self, key: Key, acks: Acks) -> bool:
-        gathered = self._gathered
-        return key < acks.limit and (gathered is None or gathered.has_begun(key))
+    def _was_taken(self, key: Key, acks: Acks) -> bool:
+        return key < acks.limit and self._handed_out.is_taken_through(key)
 
     def _take(self, acks: Acks, messages: list[Message], at: Position) -> list[Message]:
         """All of a delivery count as handed out at once, so no Progress behind them passes one."""
         stored = [_place_of(message) for message in messages if not message.is_ephemeral]
         if known := acks.delivered(stored):
             messages = [message for message in messages if _place_of(message) not in known]
+            stored = [place for place in stored if place not in known]
         acks.progress(at)
         self._moved(acks)
+        if messages:
+            self._polled.append(stored)
+            self._own_origin = self._opened[1].consumer.origin
         return messages
 
     def _changed(self) -> None:
@@ -268,27 +282,33 @@ class PartitionSubscription:
         """Return the key of a message that can certainly be acknowledged. Any thread may call it."""
         if isinstance(message, Message):
             key = message._seq, message._index  # noqa: SLF001  a position costs more than the rest
-        else:
+        elif isinstance(message, Position):
             key = message.seq, message.index
+        else:
+            return None
         acks, origin = self._acks, getattr(message, "_origin", None)
-        is_plain = (
-            acks is not None
-            and self._error is None
-            and key[0] >= 0
-            and self._was_given(key, acks)
-            and (origin is None or origin.vcid == self._info.vcid)
-        )
-        return key if is_plain else None
+        if acks is None or self._error is not None or key[0] < 0:
+            return None
+        # The program can have such a message only by taking it. Positions can be calculated.
+        if origin is self._own_origin and origin is not None and type(message) is Message:
+            return key
+        is_here = origin is None or origin.vcid == self._info.vcid
+        return key if is_here and self._was_taken(key, acks) else None
 
     def acknowledge(self, message: Message | Position, *, is_through: bool) -> None:
         """Acknowledge one message, or with ``is_through`` all up to it."""
-        if key := self.plain_key(message) or self._checked_key(message):
+        if key := self.plain_key(message) or self._checked_key(message, is_through=is_through):
             self.record(key, is_through=is_through)
 
-    def _checked_key(self, message: Message | Position) -> Key | None:
+    def _checked_key(self, message: object, *, is_through: bool) -> Key | None:
         """Raise why a message cannot be acknowledged. Return None if it needs no acknowledgement."""
         acks, _ = self._opened
         self.check()
+        if not isinstance(message, Message | Position):
+            raise InvalidRequest(
+                f"subscription {self.name!r} cannot acknowledge a value of type "
+                f"{type(message).__name__}: give one message or its position in each call"
+            )
         if isinstance(message, Message) and message.is_ephemeral:
             return None
         position = message if isinstance(message, Position) else message.position
@@ -299,10 +319,14 @@ class PartitionSubscription:
             )
             if not (may_be_original and (position < acks.done or acks.awaits(position))):
                 raise InvalidRequest(origin.differs_from(self._info.name))
-        if not self._was_given(key := (position.seq, position.index), acks):
-            text = f"{position} was not delivered by subscription {self.name!r} since it was opened"
-            raise InvalidRequest(text)
-        return key
+        if self._was_taken(key := (position.seq, position.index), acks):
+            return key
+        if not is_through and key < acks.limit and acks.is_known(position):
+            return None
+        raise InvalidRequest(
+            f"{position} was not delivered by subscription {self.name!r} since it was opened: "
+            "acknowledge only messages that you have taken from it"
+        )
 
     def record(self, key: Key, *, is_through: bool = False) -> None:
         """Count an acknowledgement that has been checked."""

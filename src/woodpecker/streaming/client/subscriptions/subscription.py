@@ -277,8 +277,7 @@ class Subscription:
         handout = Handout(chain.from_iterable([delivery.messages for _, delivery in found]))
         start = 0
         for number, delivery in found:
-            if start:
-                self._parts[number].note_gathered(handout, start, delivery.messages[0])
+            self._parts[number].note_handed_out(handout, start)
             start += len(delivery.messages)
         self._sources, self._handout = {number for number, _ in found}, handout
 
@@ -308,7 +307,7 @@ class Subscription:
         service writes directly to a bucket. Closing the subscription stores it at once.
 
         Raises:
-            InvalidRequest: This subscription did not deliver the message.
+            InvalidRequest: You have not taken the message from this subscription.
             Fenced: Another consumer has taken over.
             Closed: The subscription is not open.
         """
@@ -323,7 +322,11 @@ class Subscription:
         if len(self._parts) == 1:
             return self._parts[0]
         if not isinstance(message, Position):
-            return self._parts[message.partition]
+            # ``message.partition`` depends on the handle that it was read through.
+            origin = getattr(message, "_origin", None)
+            index: int = getattr(message, "_partition", 0) if origin is None else origin.number
+            # Any partition refuses what is not its own, and says why.
+            return self._parts[index if index < len(self._parts) else 0]
         if (index := self._layout.known_index_of(message)) >= len(self._parts):
             raise InvalidRequest(f"{message} was not delivered by subscription {self.name!r}")
         return self._parts[index]
