@@ -108,6 +108,12 @@ def go_live(page: Page, service: Serving, name: str, partitions: int = 1) -> Non
     raise AssertionError("the tail shows nothing")
 
 
+def pause(page: Page) -> None:
+    """Return once the tail's connection is closed."""
+    with page.expect_event("requestfailed", lambda request: "/tail" in request.url):
+        button(page, "Pause").click()
+
+
 def write(page: Page, payload: str) -> None:
     button(page, "Send a message …").click()
     page.get_by_label("Message payload").fill(payload)
@@ -166,8 +172,7 @@ def test_live_shows_or_counts_what_arrived_while_it_was_paused_or_hidden(
     rows = visit(page, service, "paused")
     go_live(page, service, "paused", 2)
     before = rows.count()
-    button(page, "Pause").click()
-    expect(page.locator(".live")).to_contain_text("Paused")
+    pause(page)
     send(service, "paused", [b"first"], [b"second"], partitions=2)
     button(page, "Resume").click()
     expect(rows).to_have_count(before + 2)
@@ -188,8 +193,7 @@ def test_live_admits_a_gap_that_it_cannot_count(page: Page, service: Serving) ->
     send(service, "gap")
     visit(page, service, "gap")
     go_live(page, service, "gap")
-    button(page, "Pause").click()
-    expect(page.locator(".live")).to_contain_text("Paused")
+    pause(page)
     send(service, "gap", [b"removed"])
     done(trim)
     button(page, "Resume").click()
