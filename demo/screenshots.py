@@ -232,7 +232,7 @@ async def visit(page: Page, address: str, key: str, directory: Path | None) -> N
 
 async def take_for_readme(page: Page, address: str) -> None:
     """Save the overview and the live tail."""
-    await page.set_viewport_size({"width": 1320, "height": 680})
+    await page.set_viewport_size({"width": 1320, "height": 750})
     await load(page, address, "")
     await expect(page.locator(".charts canvas")).to_have_count(4, timeout=60_000)
     await page.screenshot(path=DOCS / "console-overview.png")
