@@ -5,6 +5,7 @@ import copy
 import dataclasses
 import pickle
 import sys
+from contextlib import suppress
 
 import pytest
 from tests.integration.released_kit import released_env
@@ -16,6 +17,7 @@ from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_forwarding import move
 
 import woodpecker as wp
+from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.core.position_text import text_of
 from woodpecker.streaming.core.values import PartitionId, Position
 from woodpecker.testing.virtual import on_virtual_time
@@ -321,3 +323,42 @@ def test_the_blocking_api_resumes_and_yields_signals():
         assert [one.payload for one in channel.consume(start, end="tail")] == [b"new"]
         with channel.partition(0).consume_batches("latest", ticks=True) as reader:
             assert isinstance(next(reader), wp.TickSignal)
+
+
+@pytest.mark.parametrize("start", ["earliest", "latest"])
+@on_virtual_time
+async def test_positions_after_closing_cover_a_partition_that_had_not_started(start, monkeypatch):
+    subscribe = ConsumeLane.open
+
+    def stall_the_last(lane, asked, credit_bytes):
+        consumer = subscribe(lane, asked, credit_bytes)
+        if asked.origin.number == 2:
+            lane.leave(consumer)
+        return consumer
+
+    async with a_channel(9, 3) as (_, channel):
+        with monkeypatch.context() as patch:
+            patch.setattr(ConsumeLane, "open", stall_the_last)
+            async with channel.consume(start) as reader:
+                first = asyncio.ensure_future(anext(reader))
+                await asyncio.sleep(1)
+                await fill(channel, 9, first=9)
+                taken = [int((await first).payload), int((await anext(reader)).payload)]
+        if start == "latest":
+            with pytest.raises(wp.Closed, match=r"partition 2.*before you close"):
+                await reader.positions()
+        else:
+            rest = await numbers(channel.consume(await reader.positions(), end="tail"))
+            assert sorted(taken + rest) == list(range(18))
+
+
+@on_virtual_time
+async def test_a_reader_with_an_end_starts_although_every_wait_is_cancelled():
+    async with a_channel(9, 3) as (_, channel), channel.consume(end="tail") as reader:
+        found = []
+        for _ in range(100):
+            with suppress(TimeoutError, StopAsyncIteration):
+                async with asyncio.timeout(0):
+                    found.append(int((await anext(reader)).payload))
+            await asyncio.sleep(0.01)
+        assert sorted(found) == list(range(9))

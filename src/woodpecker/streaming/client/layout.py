@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.base.runtime.waves import both, in_waves
 from woodpecker.errors import InvalidRequest, WoodpeckerError
@@ -124,6 +125,11 @@ class Layout:
         if self.is_stale:
             await self._refresh(waits=False)
         return self.partitions
+
+    @property
+    def runtime(self) -> Runtime:
+        """The client's runtime."""
+        return self._env.runtime
 
     @property
     def timeout_s(self) -> float:

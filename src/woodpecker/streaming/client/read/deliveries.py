@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
 from woodpecker.base.runtime.closing import Closing
 from woodpecker.base.runtime.handout import GATHER_BYTES, GATHER_ITEMS, Handout
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.base.runtime.threads import post
 from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -51,8 +52,8 @@ class Deliveries:
     """Deliveries to one consumer, which is opened when the first one is asked for. For one task."""
 
     def __init__(self, lane: ConsumeLane, asked: Asked, credit_bytes: int | None) -> None:
+        self.asked = asked
         self._lane = lane
-        self._asked = asked
         self._credit_bytes = credit_bytes
         self._consumer: Consumer | None = None
         self._given: Delivery | None = None  # handed out, and not known to be done with
@@ -63,7 +64,7 @@ class Deliveries:
     def consumer(self) -> Consumer:
         """Its state; opens it."""
         if self._consumer is None:
-            self._consumer = self._lane.open(self._asked, self._credit_bytes)
+            self._consumer = self._lane.open(self.asked, self._credit_bytes)
             loop = asyncio.get_running_loop()
             self._drop = weakref.finalize(self, post, loop, self._lane.leave, self._consumer)
             self._drop.atexit = False
@@ -220,6 +221,7 @@ class ChannelDeliveries:
         self._credit_bytes = credit_bytes
         self._stops = stops
         self._starts = starts or {}
+        self._last_named = max(self._starts, default=0)
         self._positions: dict[int, Position] = {}  # after the last delivery of each partition
         self._parts: list[Deliveries] = []
         self._unfinished: set[int] = set()
@@ -233,6 +235,8 @@ class ChannelDeliveries:
         self._unbegun: deque[tuple[int, int, Position]] = deque()
         self._gathering = Gathering()
         self._look: asyncio.TimerHandle | None = None
+        self._starting: asyncio.Task[None] | None = None
+        self._has_looked = asyncio.Event()  # that task has ended
         self._has_grown = self._is_closed = False
         lanes.check()
         self._check_asked()
@@ -359,6 +363,8 @@ class ChannelDeliveries:
                     await unknown.has_begun.wait()
                     if unknown.first is None and not self._is_closed:
                         raise unknown.error or Closed("this consumer is closed: open a new one")
+                if self._positions and self._without_position():
+                    await self._find_missing_starts()
         except TimeoutError:
             raise Unavailable(
                 f"no leader has said within {self._layout.timeout_s:g} s where the reader of "
@@ -377,6 +383,28 @@ class ChannelDeliveries:
         if is_inside_delivery and isinstance(rest, Message) and not rest.is_ephemeral:
             found[rest.partition] = rest.position
         return found
+
+    async def _find_missing_starts(self) -> None:
+        """Ask where the partitions start that had not answered when the reader was closed."""
+        missing = [at for at in range(len(self._parts)) if self._position_of(at) is None]
+        with ExitStack() as stack:
+            probes = {at: stack.enter_context(closing(self._probe_of(at))) for at in missing}
+            for number, consumer in [(at, probe.consumer) for at, probe in probes.items()]:
+                await consumer.has_begun.wait()
+                if consumer.first is None:
+                    raise consumer.error or Closed("this consumer is closed: open a new one")
+                self._parts[number] = probes[number]
+
+    def _probe_of(self, number: int) -> Deliveries:
+        asked = self._parts[number].asked
+        if asked.start.form is StartForm.LATEST:
+            # A start that is found now would skip all that was written since.
+            raise Closed(
+                f"this consumer was closed before it knew where 'latest' was in partition {number}: "
+                "call positions() before you close a reader"
+            )
+        lane = self._lanes.consume(self._layout.partitions[number].pchannel, has_end=True)
+        return Deliveries(lane, replace(asked, whole=False, joins=None, inspects=True), 1)
 
     def _without_position(self) -> Consumer | None:
         parts = enumerate(self._parts)
@@ -397,6 +425,8 @@ class ChannelDeliveries:
         self._is_closed = True
         self._reached.end(Closed("this consumer is closed: open a new one"))
         self._layout.followers.pop(self, None)
+        if self._starting is not None:
+            self._starting.cancel()
         for part in self._parts:
             part.close()
         self._turns.wakeup.wake()
@@ -406,11 +436,32 @@ class ChannelDeliveries:
         self._turns.wakeup.wake()
 
     async def _start(self) -> None:
-        layout, asked = self._layout, self._asked
-        wanted = max(self._starts, default=0)
-        is_known = asked.stop == NO_STOP and wanted < len(layout.partitions)
-        await (layout.catch_up() if is_known else layout.current())
-        if self._parts or self._is_closed:
+        """Open the partitions. A cancellation leaves the search for them running for the next call."""
+        layout = self._layout
+        is_known = self._asked.stop == NO_STOP and self._last_named < len(layout.partitions)
+        if self._starting is None:
+            if not layout.is_whole or (is_known and not layout.is_stale):
+                self._open_parts()
+                return
+            find = layout.catch_up if is_known else layout.current
+            has_ended = self._has_looked = asyncio.Event()
+            self._starting = layout.runtime.spawn(self._open_after(find), "start a reader")
+            self._starting.add_done_callback(mark_error_seen)
+            self._starting.add_done_callback(lambda _: has_ended.set())
+        starting = self._starting
+        await self._has_looked.wait()
+        if self._starting is starting:
+            self._starting = None
+        if not self._is_closed:
+            starting.result()
+
+    async def _open_after(self, find: Callable[[], Awaitable[object]]) -> None:
+        await find()
+        self._open_parts()
+
+    def _open_parts(self) -> None:
+        layout, asked, wanted = self._layout, self._asked, self._last_named
+        if self._parts:
             return
         self._check_asked()
         if wanted >= (count := len(layout.partitions)):
@@ -554,8 +605,9 @@ class Consumption(_Reader[Item]):
     async def positions(self) -> list[Position]:
         """Return a position for each partition, directly after all that the iterator has yielded.
 
-        Call it before you close the reader, and pass the list as ``start`` to resume there. It waits
-        only until the reader has started in every partition, and from then on does not suspend.
+        Pass the list, in the same order, as ``start`` to resume there. The call waits only until the
+        reader has started in every partition, and from then on does not suspend. If the reader
+        starts at "latest", call it before you close the reader.
 
         Raises:
             Unavailable: The leader of a partition did not answer in time.
