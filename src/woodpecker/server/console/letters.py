@@ -40,7 +40,7 @@ async def letters_of(
         with suppress(WoodpeckerError):
             async with backend.service() as client:
                 channel = await client.open_channel(name)
-                lag = await channel.count_dead_letters(queue, target, count_for_s)
+                lag = await channel._count_dead_letters(queue, target, count_for_s)  # noqa: SLF001  not for users
             found[queue] = lag_answer(lag)
 
     if failed:

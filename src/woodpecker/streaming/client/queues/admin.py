@@ -69,8 +69,8 @@ class QueueAdmin:
             await open_all(self._env, added, request)
         return await self.describe_queue(cursor)
 
-    async def count_dead_letters(self, cursor: str, target: str, count_for_s: float) -> Lag:
-        """Internal: count the letters in the channel ``target`` that ``redrive`` would find."""
+    async def _count_dead_letters(self, cursor: str, target: str, count_for_s: float) -> Lag:
+        """Count the letters in the channel ``target`` that ``redrive`` would find."""
         first = self._layout.first
         try:
             holders = [self._admin_of(info) for info in await locate(self._env, target)]
