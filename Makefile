@@ -1,7 +1,8 @@
-# Run `make` to list the targets. They need Python 3.11 or newer with venv, and access to PyPI.
-# To use another interpreter, run `make clean` and then `make test PYTHON=/path/to/python3.12`.
+# Run `make` to list the targets. They need Python 3.14 or newer with venv, and access to PyPI.
+# To use another interpreter, run `make clean` and then `make test PYTHON=/path/to/python3.15`.
 
-PYTHON ?= python3
+# Some development tools have no wheels for a newer version than that of .python-version.
+PYTHON ?= $(shell command -v python$$(cat .python-version) || echo python3)
 # If you have a .venv of your own, make leaves it alone and uses .venv-make.
 VENV := $(if $(wildcard .venv/.made),.venv,$(if $(wildcard .venv),.venv-make,.venv))
 BIN := $(VENV)/bin
@@ -21,7 +22,6 @@ TIMES =
 unexport PYTHONDONTWRITEBYTECODE
 
 MADE := $(VENV)/.made
-NEW_PIP := $(VENV)/.pip
 BASE := $(VENV)/.base
 TESTS := $(VENV)/.tests
 DEV := $(VENV)/.dev
@@ -250,8 +250,8 @@ clean:
 # ------------------------------------------------------------------------- the virtual environment
 
 define NO_PYTHON
-Woodpecker needs Python 3.11 or newer as "$(PYTHON)". Install it, or say where it is:
-    make $(MAKECMDGOALS) PYTHON=/path/to/python3.11
+Woodpecker needs Python 3.14 or newer as "$(PYTHON)". Install it, or say where it is:
+    make $(MAKECMDGOALS) PYTHON=/path/to/python3.14
 endef
 define NO_VENV
 $(PYTHON) cannot make virtual environments. On Debian and Ubuntu, as root: apt install python3-venv
@@ -269,7 +269,7 @@ export NO_PYTHON NO_VENV TAKEN NO_PIP
 OR_SAY_PIP := || { echo; echo "$$NO_PIP"; exit 1; } >&2
 
 $(MADE):
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null \
 	    || { echo "$$NO_PYTHON" >&2; exit 1; }
 	@$(PYTHON) -c 'import venv, ensurepip' 2>/dev/null || { echo "$$NO_VENV" >&2; exit 1; }
 	@test ! -e $(VENV) || { echo "$$TAKEN" >&2; exit 1; }
@@ -277,27 +277,22 @@ $(MADE):
 	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); echo "$$NO_VENV" >&2; exit 1; }
 	@touch $@
 
-# The pip that comes with Python 3.11 needs more than a minute to resolve the development tools.
-$(NEW_PIP): $(MADE)
-	@$(PIP) install --quiet --no-compile --no-warn-script-location 'pip>=26' $(OR_SAY_PIP)
-	@touch $@
-
-$(BASE): $(LOCKED) | $(NEW_PIP)
+$(BASE): $(LOCKED) | $(MADE)
 	@echo 'installing Woodpecker into $(VENV)'
 	@$(PIP) install --quiet $(PINS) -e . $(OR_SAY_PIP)
 	@touch $@
 
-$(TESTS): $(LOCKED) | $(NEW_PIP)
+$(TESTS): $(LOCKED) | $(MADE)
 	@echo 'installing Woodpecker and what the fast tests need into $(VENV)'
 	@$(PIP) install --quiet $(PINS) -e '.[dev-tests]' $(OR_SAY_PIP)
 	@touch $(BASE) $@
 
-$(DEV): $(LOCKED) | $(NEW_PIP)
+$(DEV): $(LOCKED) | $(MADE)
 	@echo 'installing Woodpecker and all development tools into $(VENV) (0.6 GB on disk, once)'
 	@$(PIP) install --quiet $(PINS) -e '.[dev]' $(OR_SAY_PIP)
 	@touch $(BASE) $(TESTS) $(DOCS) $@
 
-$(DOCS): $(LOCKED) | $(NEW_PIP)
+$(DOCS): $(LOCKED) | $(MADE)
 	@$(PIP) install --quiet $(PINS) -e '.[dev-docs]' $(OR_SAY_PIP)
 	@touch $(BASE) $@
 

@@ -16,7 +16,7 @@ jobs:
       fail-fast: false
       matrix:
         os: [macos-latest, windows-latest]
-        python: ["3.11", "3.15"]
+        python: ["3.14", "3.15"]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 30
     defaults:
@@ -40,7 +40,7 @@ jobs:
       - if: runner.os == 'Windows'
         uses: Vampire/setup-wsl@v6
         with:
-          distribution: Ubuntu-24.04
+          distribution: Ubuntu-26.04
           additional-packages: python3-venv
       - if: runner.os == 'Windows'
         name: Install the server in WSL 2
@@ -53,7 +53,7 @@ jobs:
           moto_server --port 5055 >moto.log 2>&1 &
           patiently --request PUT http://127.0.0.1:5055/bucket
           if [ "$RUNNER_OS" = Windows ]; then
-            MSYS_NO_PATHCONV=1 wsl --distribution Ubuntu-24.04 /opt/server/bin/woodpecker \
+            MSYS_NO_PATHCONV=1 wsl --distribution Ubuntu-26.04 /opt/server/bin/woodpecker \
               --store /tmp/store up --port 7300 --http 127.0.0.1:7302 >server.log 2>&1 &
             patiently http://127.0.0.1:7302/readyz
             export PORTABLE_SERVER=127.0.0.1:7300

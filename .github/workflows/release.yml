@@ -19,7 +19,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - name: Check the tag, and build and check the package
         run: .ci/build-release "$GITHUB_REF_NAME" dist
       - uses: actions/upload-artifact@v4

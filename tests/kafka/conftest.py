@@ -103,7 +103,7 @@ def built_by_go(program, *words):
     """``program``, made by ``go WORDS`` of what is in the directory ``go``."""
     go = shutil.which("go") or shutil.which(MADE / "go")
     if go is None:
-        pytest.skip("franz-go and sarama need Go 1.26: make servers")
+        pytest.skip("franz-go and sarama need Go 1.27: make servers")
     argv = [go, words[0], "-o", str(program), *words[1:]]
     subprocess.run(argv, cwd=Path(__file__).with_name("go"), check=True, timeout=600)
     return str(program)

@@ -16,7 +16,7 @@ from woodpecker.base.host.programs import MADE
 from woodpecker.errors import Unavailable
 from woodpecker.testing.servers.process import ServerProcess, free_port
 
-PACKAGE = "azurite@3.35.0"  # 3.36 and later need Node 22
+PACKAGE = "azurite@3.38.0"
 PROGRAM = "node_modules/.bin/azurite-blob"
 API_VERSION = "2021-08-06"
 
