@@ -183,7 +183,7 @@ def prepare(directory: Path) -> Path:
         head = [json.dumps(name) + ":" for name in next(rows)]
         with target.open("w", encoding="utf-8", newline="") as out:
             for row in rows:
-                out.write("{" + ",".join(map(field, head, row)) + "}\n")
+                out.write("{" + ",".join(map(field, head, row, strict=False)) + "}\n")
     return target
 
 

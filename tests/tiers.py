@@ -18,13 +18,11 @@ from collections.abc import Generator, Iterable
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from tests import cpu_times
 
 ROOT = Path(__file__).parent
-T = TypeVar("T")
 
 # The tiers in order, each with the command that runs it.
 COMMANDS = {
@@ -59,7 +57,7 @@ def is_full_size() -> bool:
     return os.environ.get("FULL_SIZE") == "1"
 
 
-def size(short: T, *, full: T) -> T:
+def size[T](short: T, *, full: T) -> T:
     """Chooses between a test's short form, which both suites run, and the one that takes much longer."""
     return full if is_full_size() else short
 

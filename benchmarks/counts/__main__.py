@@ -1,7 +1,7 @@
 """Counts the bytecodes of a server for each small request, and of a client for each message.
 
 Timings are too noisy to show a small loss, but these counts repeat within a few percent, even on a
-busy machine. The command fails if one is well above its last measured figure. It needs Python 3.11,
+busy machine. The command fails if one is well above its last measured figure. It needs Python 3.14,
 because other versions have other bytecodes.
 
 ``--functions 30`` shows where the bytecodes go. If a change is worth more than the 15% that are
@@ -97,8 +97,8 @@ def main():
         "--functions", type=int, default=0, metavar="N", help="list the N most costly functions"
     )
     options = parser.parse_args()
-    if sys.version_info[:2] != (3, 11):
-        parser.error("the figures hold for Python 3.11: run `make clean` and use PYTHON=python3.11")
+    if sys.version_info[:2] != (3, 14):
+        parser.error("the figures hold for Python 3.14: run `make clean` and use PYTHON=python3.14")
     kinds = [options.users == "yes"] if options.users else [False, True]
     requests, ways = (
         [name for name in known if name in (options.only or known)]

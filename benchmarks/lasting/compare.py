@@ -207,7 +207,9 @@ def table(shown, runs):
         for run in runs
         for text in (*(FAILED + error for error in run["errors"]), *run["notes"])
     ]
-    return ["  ".join(map(str.ljust, line, widths)).rstrip() for line in lines] + remarks
+    return [
+        "  ".join(map(str.ljust, line, widths, strict=False)).rstrip() for line in lines
+    ] + remarks
 
 
 def cell(values):

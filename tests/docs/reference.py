@@ -114,6 +114,8 @@ def name_of(node: ast.AST) -> str:
             return node.name
         case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
             return name
+        case ast.TypeAlias():
+            return node.name.id
     return ""
 
 
@@ -224,11 +226,8 @@ class Signatures:
     def type_of(self, module: str, annotation: ast.expr) -> str:
         for node in ast.walk(annotation):
             found = find(module, node.id) if isinstance(node, ast.Name) else None
-            if found and isinstance(found[1], ast.Assign | ast.AnnAssign):
-                alias = found[1].value
-                if isinstance(alias, ast.Constant):  # a quoted type
-                    alias = ast.parse(alias.value, mode="eval").body
-                value = self.type_of(found[0], alias)
+            if found and isinstance(found[1], ast.Assign | ast.AnnAssign | ast.TypeAlias):
+                value = self.type_of(found[0], found[1].value)
                 assert self.aliases.setdefault(node.id, value) == value, f"{node.id} is ambiguous"
         # Users never see the modules in names such as ``reader.BatchReader``.
         return re.sub(r"\b(?!asyncio\.|os\.|pa\.)[a-z_]+\.(?=[A-Z])", "", source_of(annotation))

@@ -62,11 +62,11 @@ def wait_for(condition, explain):
 def debian(tmp_path):
     """A new copy of a small Debian system, whose pip reaches the same index as ours."""
     need("mmdebstrap", "mmdebstrap")
-    archive, tree = ROOT / ".cache/debian-13.tar", tmp_path / "debian"
+    archive, tree = ROOT / ".cache/debian-14.tar", tmp_path / "debian"
     if not archive.exists():
         archive.parent.mkdir(exist_ok=True)
         unfinished = archive.with_name(f"debian-{os.getpid()}.tar")
-        run("mmdebstrap", "--variant=apt", f"--include={PACKAGES}", "trixie", unfinished)
+        run("mmdebstrap", "--variant=apt", f"--include={PACKAGES}", "forky", unfinished)
         unfinished.rename(archive)
     tree.mkdir()
     run("tar", "-xf", archive, "-C", tree)

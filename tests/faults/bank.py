@@ -328,7 +328,7 @@ async def _compact(bank, _mode):
         return [one.offset async for one in partition.consume(point, end="tail")]
 
     async def has_gap():
-        found = await asyncio.gather(*map(offsets_after, parts, points))
+        found = await asyncio.gather(*map(offsets_after, parts, points, strict=False))
         return any(offsets and offsets[-1] - offsets[0] >= len(offsets) for offsets in found)
 
     async with bank.run.fault("channel compacted"), bank.connect() as client:
@@ -370,7 +370,7 @@ async def _kill_at_work(bank, _mode):
 
     # Only an upload leaves objects behind, so only a later round also strikes before it.
     phases = [UPLOADING, UPLOADING] if not history.rows("trap") else [SAVING, UPLOADING]
-    await asyncio.gather(*map(strike, (MEMORY, FILES), run.rng.sample(phases, 2)))
+    await asyncio.gather(*map(strike, (MEMORY, FILES), run.rng.sample(phases, 2), strict=False))
 
 
 async def _repair(bank, mode):

@@ -116,7 +116,7 @@ class Lane:
                     if is_doomed(next(self._transactions)):
                         raise _OnPurpose
                     await transaction.send(_message(credit))
-            except (_OnPurpose, wp.Aborted):
+            except _OnPurpose, wp.Aborted:
                 self._history.note("count", "transactions aborted")
             else:
                 self._history.note("count", "transactions committed")

@@ -105,7 +105,7 @@ class Process:
             return self._own.poll() is None
         try:
             stat = Path(f"/proc/{self.pid}/stat").read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return False
         return stat.rpartition(")")[2].split()[0] != "Z"
 
@@ -135,7 +135,7 @@ class Process:
                 with urllib.request.urlopen(url, timeout=5) as reply:
                     page: bytes = reply.read()
                     return page
-            except (urllib.error.URLError, OSError):
+            except urllib.error.URLError, OSError:
                 return None
 
         return await asyncio.to_thread(get)

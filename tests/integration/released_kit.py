@@ -25,8 +25,7 @@ def unpack(release, target, *folders):
         ["git", "archive", release, *folders], cwd=ROOT, check=True, capture_output=True
     )
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(target)
+        archive.extractall(target, filter="fully_trusted")
 
 
 def released_env(release=PREVIOUS):

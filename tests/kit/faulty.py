@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import NotWritten, OutcomeUnknown, Unavailable
@@ -28,8 +28,6 @@ from woodpecker.log.segments.base import (
 )
 from woodpecker.log.storage import creating
 from woodpecker.log.storage.base import Buffer, ChecksumStore, Feature, ObjectInfo, ObjectStore
-
-T = TypeVar("T")
 
 LATE_MS = 3_000.0
 WRITES = ("create", "replace", "put", "remove")
@@ -89,7 +87,7 @@ class Faults:
         self.rate, self.max_delay_ms, self.is_away = 0.0, 0.0, False
         self.gate.set()
 
-    async def around(self, op: str, key: str, request: Callable[[], Awaitable[T]]) -> T:
+    async def around[T](self, op: str, key: str, request: Callable[[], Awaitable[T]]) -> T:
         """Send ``request``, or what is left of it."""
         self.requests.append((op, key))
         fault = self._choose(op, key)

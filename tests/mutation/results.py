@@ -11,7 +11,7 @@ class Results:
         for number, line in enumerate(path.read_text().splitlines() if path.exists() else [], 1):
             try:
                 self._take(json.loads(line))
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 raise SystemExit(f"Line {number} of {path} is damaged. Fix or delete it.") from None
 
     def _take(self, entry):

@@ -255,5 +255,5 @@ def test_a_forged_block_is_read_or_refused(
         assert all(batch.first + batch.count <= block.count for batch in block.batches)
         block.facts()
         assert block.last_timestamp_us >= 0
-    except (Corrupt, InvalidRequest):
+    except Corrupt, InvalidRequest:
         pass

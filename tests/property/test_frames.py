@@ -228,7 +228,7 @@ def test_a_flipped_bit_is_noticed_or_waits_for_more(message, at, bit):
     parser = Parser()
     try:
         found = list(parser.feed(data))
-    except (Corrupt, InvalidRequest):
+    except Corrupt, InvalidRequest:
         return
     assert found == []
     assert 4 <= at % len(data) < 12  # in one of the lengths
@@ -249,7 +249,7 @@ def test_random_bytes_are_an_error_or_wait_for_more(data, frame_it):
     try:
         for frame in Parser().feed(header(data) if frame_it else data):
             assert isinstance(frame.message, KINDS)  # a lucky one
-    except (Corrupt, InvalidRequest):
+    except Corrupt, InvalidRequest:
         pass
 
 

@@ -199,7 +199,7 @@ class Story:
         """Check the topics. A read may notice old metadata, but must then stop the service."""
         try:
             await asyncio.wait_for(self.check(), NOTICED_S)
-        except (TimeoutError, wp.Corrupt):
+        except TimeoutError, wp.Corrupt:
             assert await self.has_stopped(), "a read hangs"
 
     async def check(self):

@@ -382,7 +382,7 @@ if __name__ == "__main__":
     for number in range(first, first + count):
         try:
             run_seed(number)
-        except (AssertionError, TimeoutError, Refused, Failed, wp.WoodpeckerError):
+        except AssertionError, TimeoutError, Refused, Failed, wp.WoodpeckerError:
             failed.append(number)
             sys.stderr.write(f"seed {number} fails:\n")
             traceback.print_exc(limit=-3)

@@ -160,7 +160,7 @@ def test_faults_befall_processes_until_they_are_healed() -> None:
             try:
                 await client.open()
                 await (await client.open_log("orders")).tail()
-            except (wp.Unavailable, wp.OutcomeUnknown):
+            except wp.Unavailable, wp.OutcomeUnknown:
                 errors += 1
         assert errors
         sim.heal()

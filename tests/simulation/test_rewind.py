@@ -77,6 +77,6 @@ def test_a_seed_fails_with_a_planted_bug_and_passes_without(name, monkeypatch):
 def fails(seed):
     try:
         run_rewind(seed)
-    except (AssertionError, WoodpeckerError):
+    except AssertionError, WoodpeckerError:
         return True
     return False

@@ -39,7 +39,7 @@ def moment_of(text: str, now: datetime | None = None) -> datetime | None:
         if moment.tzinfo is not None:
             return moment
         moment = moment.astimezone()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     sys.stderr.write(f"woodpecker: {text} is read as local time: {moment.isoformat()}\n")
     return moment

@@ -23,6 +23,6 @@ def using_option(
     """
     try:
         yield
-    except (TypeError, ValueError, OverflowError, AttributeError):
+    except TypeError, ValueError, OverflowError, AttributeError:
         shown = f"<{type(value).__name__}>" if is_secret else brief(value)
         raise InvalidOption(f"{name}={shown}: {advice}") from None

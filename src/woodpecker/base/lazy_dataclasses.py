@@ -12,7 +12,7 @@ import dataclasses
 import sys
 from functools import partial
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 __all__ = ["dataclass"]
 
@@ -31,8 +31,6 @@ OPTIONS_FOR = {
     "__setstate__": {"frozen": True, "slots": True},
 }
 GENERATED_METHODS = {*OPTIONS_FOR, "__setattr__", "__delattr__"} - {"__doc__"}
-
-T = TypeVar("T")
 
 
 class _Deferred:

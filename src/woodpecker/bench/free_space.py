@@ -6,17 +6,14 @@ import asyncio
 import shutil
 from collections.abc import Awaitable
 from pathlib import Path
-from typing import TypeVar
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Unavailable
 
 RESERVE_BYTES, CHECK_S = 4_000_000_000, 0.25
 
-T = TypeVar("T")
 
-
-async def within_free_space(directory: Path, work: Awaitable[T]) -> T:
+async def within_free_space[T](directory: Path, work: Awaitable[T]) -> T:
     """Return the result of ``work``. Raises: Unavailable: it was cancelled to keep a reserve."""
     reserve_bytes = min(RESERVE_BYTES, shutil.disk_usage(directory).free // 4)
     task = asyncio.ensure_future(work)

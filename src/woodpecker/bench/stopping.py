@@ -10,7 +10,6 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 TERMINATED = 128 + signal.SIGTERM
 # Measuring code may lose a cancellation, for example to an error while it closes a client.
@@ -18,10 +17,8 @@ CANCEL_AGAIN_S = 15.0
 # A thread cannot be interrupted, and may be waiting for a server that has ended.
 THREADS_END_S = 5.0
 
-T = TypeVar("T")
 
-
-def run_benchmark(
+def run_benchmark[T](
     work: Awaitable[T], loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
 ) -> T:
     """Run ``work`` on a new event loop. Raises: SystemExit, once SIGTERM has cancelled it."""
@@ -53,7 +50,7 @@ def run_benchmark(
                 sys.exit(TERMINATED)
 
 
-def _cancel(task: asyncio.Task[T]) -> None:
+def _cancel[T](task: asyncio.Task[T]) -> None:
     if task.cancel():
         # A pool of processes would block the event loop until its work is done.
         for child in multiprocessing.active_children():

@@ -413,7 +413,7 @@ class Entries(Handle, Iterator[Entry]):
         try:
             self._entries = iter(next(self._batches))
             return next(self._entries)  # a batch is never empty
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             # A batch may have been taken and lost, so the reader must not continue after it.
             self._entries = iter(())
             self._batches._refuse_more()  # noqa: SLF001  a class of this module

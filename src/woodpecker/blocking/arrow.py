@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Concatenate
 
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.facade import Facade, Shown
@@ -14,9 +14,6 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from woodpecker.tables.arrow import stream
-
-P = ParamSpec("P")
-A = TypeVar("A")
 
 
 class ArrowStream(Shown):
@@ -53,7 +50,7 @@ class ArrowStream(Shown):
         return self._inner.export(self.batches(), requested_schema)
 
 
-def mirror_stream(
+def mirror_stream[A, **P](
     method: Callable[Concatenate[A, P], stream.ArrowStream],
 ) -> Callable[Concatenate[Facade[A], P], ArrowStream]:
     """Return the blocking form of a ``to_arrow`` method."""

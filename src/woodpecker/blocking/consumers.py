@@ -8,7 +8,7 @@ import inspect
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, NoReturn, Self
 
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.facade import Handle, Shown, mirror
@@ -23,10 +23,8 @@ from woodpecker.streaming.client.read import deliveries
 from woodpecker.streaming.client.subscriptions import subscription as subscription_module
 from woodpecker.streaming.core.values import Position
 
-T = TypeVar("T")
 
-
-class Consumption(Walk[T]):
+class Consumption[T](Walk[T]):
     """The blocking form of ``woodpecker.streaming.Consumption`` and ``BatchConsumption``.
 
     One thread at a time may iterate, and any other may call ``catch_up``.

@@ -4,28 +4,23 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
+from typing import Any, Concatenate, Protocol, Self
 
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.base.runtime.senders import closing_after
 
-P = ParamSpec("P")
-T = TypeVar("T")
-A = TypeVar("A")
-A_co = TypeVar("A_co", covariant=True)
 
-
-class Facade(Protocol[A_co]):
+class Facade[A](Protocol):
     """What ``mirror`` needs from a wrapper: the asynchronous object and the portal to its loop."""
 
     @property
-    def _inner(self) -> A_co: ...
+    def _inner(self) -> A: ...
 
     @property
     def _portal(self) -> Portal: ...
 
 
-def mirror(
+def mirror[A, **P, T](
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Facade[A], P], T]:
     """Return the blocking form of an asynchronous method whose result needs no wrapping."""

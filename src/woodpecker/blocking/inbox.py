@@ -69,7 +69,7 @@ class Inbox:
             self._calls.append(future)
             if self._woken_in != self._round:
                 self._wake()
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             # The call may be queued. It must not be left behind, or overtaken.
             with suppress(Closed):
                 self._wake()

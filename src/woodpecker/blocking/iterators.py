@@ -9,20 +9,17 @@ import functools
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from woodpecker.base.runtime.handout import GATHER_BYTES, GATHER_ITEMS, Handout
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.facade import Handle
 from woodpecker.errors import Closed, InvalidRequest
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-
 CLOSED = "this reader is closed: open a new one"
 
 
-class Taking(Iterator[T]):
+class Taking[T](Iterator[T]):
     """An iterator that asks the event loop only when nothing has been handed out to it.
 
     Args:
@@ -44,10 +41,10 @@ class Taking(Iterator[T]):
         raise NotImplementedError
 
 
-class Source(Protocol[T_co]):
+class Source[T](Protocol):
     """An asynchronous reader that another thread can take from."""
 
-    def _take(self) -> T_co | None:
+    def _take(self) -> T | None:
         """Return an item that was handed out, if there is one. Any one thread may call it."""
 
     async def _fill(self) -> bool:
@@ -57,7 +54,7 @@ class Source(Protocol[T_co]):
         """Release everything."""
 
 
-class Walk(Handle, Taking[T]):
+class Walk[T](Handle, Taking[T]):
     """A blocking iterator over an asynchronous reader, for one thread at a time.
 
     Its resources are released by ``close``, by ``with``, or when the last reference is dropped.
@@ -79,7 +76,7 @@ class Walk(Handle, Taking[T]):
             raise Closed(CLOSED)
         try:
             has_more = self._portal.call(self._inner._fill())
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             # The read was cancelled midway. The next call must not look like a normal end.
             self._refuse_more()
             raise
@@ -109,7 +106,7 @@ def _drop(source: Source[Any], portal: Portal) -> None:
         portal.post(lambda: asyncio.ensure_future(_aclose(source, portal.readers)))  # noqa: TID251  nobody awaits it
 
 
-class Pump(Generic[T]):
+class Pump[T]:
     """Makes a ``Source`` of an asynchronous iterator that keeps no position for the program.
 
     Such an iterator cannot say whether its next item is at hand. A task therefore reads it until it
@@ -200,7 +197,9 @@ class Pump(Generic[T]):
             await close()
 
 
-def call_or_undo(portal: Portal, work: Callable[[], Awaitable[T]], undo: Callable[[T], None]) -> T:
+def call_or_undo[T](
+    portal: Portal, work: Callable[[], Awaitable[T]], undo: Callable[[T], None]
+) -> T:
     """Like ``Portal.call``, but the loop calls ``undo`` with a result that Ctrl-C kept from the caller."""
     results: list[T] = []
     is_abandoned = False
@@ -216,7 +215,7 @@ def call_or_undo(portal: Portal, work: Callable[[], Awaitable[T]], undo: Callabl
 
     try:
         return portal.call(call())
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         is_abandoned = True
         with suppress(Closed):
             portal.post(settle)

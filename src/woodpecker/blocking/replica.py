@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.base.runtime.threads import Threads
@@ -15,8 +15,6 @@ from woodpecker.blocking.facade import Handle, Shown, mirror
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.replicas import replica
 from woodpecker.log.replicas.replica_base import StateFunctions, UseFile, UseFolder
-
-T = TypeVar("T")
 
 # A call that a thread hands to the event loop runs in a copy of that thread's context.
 _running = ContextVar["FunctionsInThread | None"]("the replica that owns this thread", default=None)
@@ -73,7 +71,7 @@ class FunctionsInThread(StateFunctions):
             _call(self.apply, item)
 
 
-def _call(function: Callable[[T], object], argument: T) -> object:
+def _call[T](function: Callable[[T], object], argument: T) -> object:
     try:
         result = function(argument)
     except (StopIteration, SystemExit) as error:

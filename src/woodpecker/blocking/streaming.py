@@ -21,9 +21,7 @@ from typing import (
     Any,
     Concatenate,
     Literal,
-    ParamSpec,
     Self,
-    TypeVar,
     overload,
 )
 
@@ -69,9 +67,6 @@ __all__ = [
     "Transaction",
     "connect",
 ]
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 def connect(
@@ -159,7 +154,7 @@ class Standalone(Handle):
             await self._inner.__aexit__(None, None, None)
 
 
-def _opening(
+def _opening[**P](
     method: Callable[
         Concatenate[client_module.StreamingClient, P], Coroutine[Any, Any, channel_module.Channel]
     ],

@@ -136,7 +136,7 @@ class _CopiesOrUpload:
                         if block.header.number > last:
                             last = block.header.number
                             yield block
-            except (NotFound, Unavailable):
+            except NotFound, Unavailable:
                 if not await self._switch_to_upload():
                     raise
             else:
@@ -145,7 +145,7 @@ class _CopiesOrUpload:
     async def seq_at(self, timestamp_us: int) -> int:
         try:
             return await self._source.seq_at(timestamp_us)
-        except (NotFound, Unavailable):
+        except NotFound, Unavailable:
             if not await self._switch_to_upload():
                 raise
         return await self._source.seq_at(timestamp_us)

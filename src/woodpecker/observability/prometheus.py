@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
-from typing import Generic, TypeVar
 
 import prometheus_client as client
 
@@ -19,10 +18,7 @@ PREFIX = "woodpecker_"
 EVENTS = PREFIX + "events", "rare events by name"
 
 
-Metric = TypeVar("Metric", client.Counter, client.Gauge, client.Histogram)
-
-
-class _Series(Generic[Metric]):
+class _Series[Metric: (client.Counter, client.Gauge, client.Histogram)]:
     """Metrics of one type by name and labels.
 
     Each is looked up once: the library takes several microseconds for it, and a block reports a dozen.

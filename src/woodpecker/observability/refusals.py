@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Hashable
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 
@@ -12,7 +11,6 @@ AGAIN_MS = 60_000
 MOST = 1_000  # things and addresses that are remembered
 MOST_OF_ONE = 20  # lines of one address in ``AGAIN_MS``
 
-K = TypeVar("K")
 _log = logging.getLogger("woodpecker.access")
 
 
@@ -44,7 +42,7 @@ class Seldom:
         return count + 1
 
 
-def _put(found: dict[K, tuple[float, int]], key: K, value: tuple[float, int]) -> None:
+def _put[K](found: dict[K, tuple[float, int]], key: K, value: tuple[float, int]) -> None:
     if len(found) >= MOST:
         found.pop(next(iter(found)))
     found[key] = value

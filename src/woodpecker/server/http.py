@@ -248,7 +248,7 @@ class _Server(ThreadingHTTPServer):
             raise TimeoutError from error
         try:
             return future.result(LOOP_TIMEOUT_S)
-        except (concurrent.futures.TimeoutError, concurrent.futures.CancelledError):
+        except concurrent.futures.TimeoutError, concurrent.futures.CancelledError:
             future.cancel()
             raise TimeoutError from None
 

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 from prometheus_client import CollectorRegistry, generate_latest
@@ -26,6 +26,7 @@ from woodpecker.app.store.marker import store_race_result
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.security.credentials import Access
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
@@ -53,9 +54,6 @@ CLOSE_TIMEOUT_S = 20.0
 RACE_WAIT_S = 0.5
 RACE_RESULT_S = 5.0  # the longest that storing a failed race may delay the end
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-
-Facts = TypeVar("Facts")
-T = TypeVar("T")
 
 
 def is_on(values: Mapping[str, Any], name: str) -> bool:
@@ -132,7 +130,7 @@ class Role(Protocol):
         """
 
 
-class Process(Generic[Facts]):
+class Process[Facts]:
     """Starts, runs and stops the roles of a server process on one event loop.
 
     Call ``start``, then ``run``, and always ``close``. HTTP starts first, so that a long recovery
@@ -260,11 +258,11 @@ class Process(Generic[Facts]):
         racing = self.runtime.spawn(race(), "race of conditional writes")
         self.parts.push_async_callback(cancel_and_wait, racing)
         with suppress(TimeoutError):
-            await asyncio.wait_for(asyncio.shield(racing), RACE_WAIT_S)
+            await asyncio.wait_for(share_of(racing), RACE_WAIT_S)
         if self.error is not None:
             raise self.error
 
-    async def patiently(self, step: Callable[[], Awaitable[T]]) -> T:
+    async def patiently[T](self, step: Callable[[], Awaitable[T]]) -> T:
         """Retry a startup step while the store is unreachable.
 
         After an outage, this process may come back before the store does.

@@ -36,7 +36,7 @@ class _Spread:
 
     def add(self, values: Sequence[float]) -> None:
         new = map(bisect_right, repeat(sorted(values)), self.bounds)
-        self.counts = [*map(add, self.counts, new)]
+        self.counts = [*map(add, self.counts, new, strict=False)]
         self.total += sum(values)
 
 

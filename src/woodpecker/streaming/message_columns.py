@@ -127,7 +127,7 @@ class PackedProperties(Sequence[Properties]):
     def sizes(self) -> Iterator[int]:
         """Return the credit that each row uses. It is a few bytes too high for a long row."""
         unpacked = map(mul, self.counts, repeat(PAIR_OVERHEAD_BYTES - _PACKED_PAIR_BYTES))
-        return map(add, map(add, map(len, self.rows), unpacked), repeat(-1))
+        return map(add, map(add, map(len, self.rows), unpacked, strict=False), repeat(-1))
 
     def __len__(self) -> int:
         return len(self.rows)

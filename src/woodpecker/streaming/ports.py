@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
-from typing import Any, Generic, Protocol, TypeVar, runtime_checkable
+from typing import Any, Protocol, runtime_checkable
 
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.requests import Request
@@ -25,24 +25,20 @@ from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 
-Out_contra = TypeVar("Out_contra", contravariant=True)
-In_co = TypeVar("In_co", covariant=True)
-Reply = TypeVar("Reply")
-
 CONNECTION: ContextVar[str] = ContextVar("connection", default="")
 """Names the gRPC connection on which the current request arrived, or is ""."""
 
 
-class Stream(Protocol, Generic[Out_contra, In_co]):
+class Stream[Out, In](Protocol):
     """One of two ends of a stream of frames, in order, nothing lost but by its end."""
 
-    async def send(self, frame: Out_contra) -> None:
+    async def send(self, frame: Out) -> None:
         """Hand over one frame; waits while the other side does not take any.
 
         Raises: Refused(UNKNOWN): the stream has ended; nothing is known of frames without answer.
         """
 
-    async def receive(self) -> In_co | None:
+    async def receive(self) -> In | None:
         """The next frame, or None: the other side has closed in good order after its last frame.
 
         Raises: Refused(UNKNOWN): it was cut. Refused of another class: the server refused the stream.
@@ -56,13 +52,13 @@ class Stream(Protocol, Generic[Out_contra, In_co]):
 
 
 @runtime_checkable
-class PromptStream(Protocol, Generic[Out_contra, In_co]):
+class PromptStream[Out, In](Protocol):
     """What a ``Stream`` can offer to spare its user the switch to a task for each small frame."""
 
-    def offer(self, frame: Out_contra) -> bool:
+    def offer(self, frame: Out) -> bool:
         """Send a frame if that needs no wait, and return whether it was sent. It never raises."""
 
-    async def receive_or_pass(self, handle: Callable[[In_co], bool]) -> In_co | None:
+    async def receive_or_pass(self, handle: Callable[[In], bool]) -> In | None:
         """Do the same as ``receive``, but offer frames to ``handle`` while it waits.
 
         That function returns whether it has dealt with a frame, and must not raise.
@@ -130,7 +126,7 @@ class Endpoint(Protocol):
     def status(self) -> Stream[frames.WatchStatus, frames.NodeStatus]:
         """ManagerService.Status."""
 
-    async def call(self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
+    async def call[Reply](self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
         """One unary request.
 
         Raises: Refused: by the server; UNAVAILABLE when it surely did not arrive; UNKNOWN when that is not known
@@ -160,7 +156,7 @@ class HandlerServer(Protocol):
     async def serve_workers(self, stream: Stream[work_frames.WorkDown, work_frames.WorkUp]) -> None:
         """Serve one Work stream until it ends."""
 
-    async def handle(self, request: Request[Reply]) -> Reply:
+    async def handle[Reply](self, request: Request[Reply]) -> Reply:
         """Unary requests of the HandlerService."""
 
 
@@ -178,7 +174,7 @@ class ManagerServer(Protocol):
     async def status(self, stream: Stream[frames.NodeStatus, frames.WatchStatus]) -> None:
         """Serve one Status stream until it ends."""
 
-    async def manage(self, request: Request[Reply]) -> Reply:
+    async def manage[Reply](self, request: Request[Reply]) -> Reply:
         """Answer one of ``MANAGER_REQUESTS``."""
 
 
@@ -188,7 +184,7 @@ class AssignmentServer(Protocol):
     async def discover(self, stream: Stream[frames.DiscoverDown, frames.DiscoverUp]) -> None:
         """Serve one Discover stream until it ends."""
 
-    async def assign(self, request: Request[Reply]) -> Reply:
+    async def assign[Reply](self, request: Request[Reply]) -> Reply:
         """Unary requests of AssignmentService and BroadcastService."""
 
 

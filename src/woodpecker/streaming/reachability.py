@@ -142,7 +142,7 @@ class ReachabilityProbe:
             async with asyncio.timeout(1.5 * ANSWER_MS / 1000):
                 endpoint = self._dialer.endpoint(member)
                 return (await endpoint.call(replace(self._probe, address=address))).is_there
-        except (Refused, TimeoutError):
+        except Refused, TimeoutError:
             return None
 
     async def _is_on_record(self, address: str) -> bool:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.shared import TaskStopped, result_of
@@ -31,10 +31,6 @@ PROOF_TIMEOUT_MS, LONGEST_PROOF_MS = 5_000, 30_000
 REQUESTS_PER_PROOF = 4
 REMEMBERED_TIMEOUTS = 100
 COMMAND_TIMEOUT_MS = 2_000  # a person waits
-
-Out = TypeVar("Out")
-In = TypeVar("In")
-Reply = TypeVar("Reply")
 
 
 async def refuse_copy(
@@ -218,7 +214,7 @@ class _Endpoint:
     def status(self) -> Stream[frames.WatchStatus, frames.NodeStatus]:
         return self._stream(self._endpoint.status)
 
-    async def call(self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
+    async def call[Reply](self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
         self._dialer.note_call(self.address)
         # A member that has lost the store can prove nothing, but must still release its logs. That
         # is asked only of an incarnation whose Status stream, which was proven, is delivering.
@@ -228,11 +224,11 @@ class _Endpoint:
         self._dialer.unanswered.pop(self.address, None)
         return reply
 
-    def _stream(self, make: Callable[[], Stream[Out, In]]) -> Stream[Out, In]:
+    def _stream[Out, In](self, make: Callable[[], Stream[Out, In]]) -> Stream[Out, In]:
         check = self._dialer.check
         return _Stream(make(), lambda: check(self._endpoint), self._watched)
 
-    async def _watched(self, word: Awaitable[Reply]) -> Reply:
+    async def _watched[Reply](self, word: Awaitable[Reply]) -> Reply:
         try:
             return await word
         except Refused as error:
@@ -241,7 +237,7 @@ class _Endpoint:
             raise
 
 
-class _Stream(Generic[Out, In]):
+class _Stream[Out, In]:
     """``Stream`` that says and hears nothing before its other end was checked."""
 
     def __init__(

@@ -12,9 +12,7 @@ import functools
 import random
 import selectors
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 START_US = 1_700_000_000_000_000  # the wall clock when a run begins
 
@@ -122,7 +120,7 @@ class VirtualRuntime:
         return [task.get_name() for task in self.tasks if not task.done()]
 
 
-def run(work: Coroutine[Any, Any, T]) -> T:
+def run[T](work: Coroutine[Any, Any, T]) -> T:
     """Run ``work`` on a loop of its own.
 
     Raises: what ``work`` raises; Hang; AssertionError: an exception that nobody took reached the loop.

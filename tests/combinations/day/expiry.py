@@ -148,6 +148,6 @@ async def _is_stored(store, mark):
             async for page in objects.list(f"{log.log_id}/"):
                 if any([mark in bytes((await objects.get(one.key))[0]) for one in page]):
                     return True
-    except (wp.NotFound, wp.OutOfRange):
+    except wp.NotFound, wp.OutOfRange:
         return True  # something was freed during the search, so search again
     return False

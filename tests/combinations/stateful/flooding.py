@@ -55,7 +55,9 @@ class Flood(Step):
                 entry.position = position
 
         calls = [trial.new_entries(1 + number % 2, self.keys) for number in range(CALLS)]
-        for error in await asyncio.gather(*map(call, range(CALLS), calls), return_exceptions=True):
+        for error in await asyncio.gather(
+            *map(call, range(CALLS), calls, strict=False), return_exceptions=True
+        ):
             if error is not None:
                 raise error
         trial.reference.append(partition, [one for some in calls for one in some], trial.now_s)

@@ -121,7 +121,9 @@ class MemoryTable:
         rows = batch.own.select(["partition", "offset", "key", "payload"]).to_pylist()
         self._rows += [Row(*one.values()) for one in rows]
         names = "partition", "seq", "index", "time"
-        self._ids += map(rules.RowId, *(batch.own[one].cast("int64").to_pylist() for one in names))
+        self._ids += map(
+            rules.RowId, *(batch.own[one].cast("int64").to_pylist() for one in names), strict=False
+        )
 
     async def finish(self):
         return Appended(rows=len(self._rows))

@@ -172,7 +172,7 @@ async def _table_for(trial):
     if table is not None and table.progress.places:
         try:
             added = await table.lake.copy(await trial.handle())
-        except (wp.InvalidRequest, wp.OutOfRange):
+        except wp.InvalidRequest, wp.OutOfRange:
             trial.coverage["tables of another channel"] += 1
         else:
             require(False, "a sink continues the table of another channel", added)

@@ -235,6 +235,6 @@ class Trial:
         while True:
             try:
                 return await check()
-            except (Disagreement, wp.OutOfRange):
+            except Disagreement, wp.OutOfRange:
                 if not await self.observe():
                     raise

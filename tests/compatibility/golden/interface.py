@@ -30,7 +30,7 @@ def parameters(function: Any) -> list[list[Any]] | None:
     """Name, kind and whether it may be left out; None: no function of Python's."""
     try:
         found = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return [
         [one.name, one.kind.name, one.default is not one.empty]

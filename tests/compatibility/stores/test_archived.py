@@ -97,8 +97,7 @@ async def archive_and_trim(leader):
 @pytest.mark.parametrize("name", STORES)
 async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeypatch):
     with tarfile.open(HERE / name) as archive:
-        archive.extraction_filter = lambda member, _: member  # our own archive; no flag in 3.11.2
-        archive.extractall(tmp_path)
+        archive.extractall(tmp_path, filter="fully_trusted")
     settings = replace(standalone.SETTINGS, archive_interval_ms=20, archive_min_age_ms=0)
     monkeypatch.setattr(standalone, "SETTINGS", settings)
     monkeypatch.setattr(console, "SEARCH_MS", 60_000)

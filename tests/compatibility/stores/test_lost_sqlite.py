@@ -12,8 +12,7 @@ INVALID, CORRUPT = 3, 14
 
 def unpacked(release, part, directory):
     with tarfile.open(Path(__file__).with_name(f"{release}.tar.xz")) as archive:
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(directory)
+        archive.extractall(directory, filter="fully_trusted")
     return directory / part / "store"
 
 

@@ -23,8 +23,7 @@ RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar
 @pytest.fixture(params=RELEASES)
 def written(request, tmp_path):
     with tarfile.open(HERE / f"{request.param}.tar.xz") as archive:
-        archive.extraction_filter = lambda member, _: member  # our own archive; no flag in 3.11.2
-        archive.extractall(tmp_path)
+        archive.extractall(tmp_path, filter="fully_trusted")
     return tmp_path
 
 

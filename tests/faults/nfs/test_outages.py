@@ -99,7 +99,7 @@ class SteadyWriter:
             try:
                 writer = writer or self.log.open_writer()
                 self.acknowledged.append((writer.append(b"%d" % number), b"%d" % number))
-            except (wp.Unavailable, wp.OutcomeUnknown):
+            except wp.Unavailable, wp.OutcomeUnknown:
                 writer = None
 
 

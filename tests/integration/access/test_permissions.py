@@ -227,7 +227,7 @@ def with_channel(use):
         try:
             async with service.client(user) as client:
                 await use(await client.open_channel(TOPIC))
-        except (InvalidRequest, NotFound):
+        except InvalidRequest, NotFound:
             return False
         return True
 

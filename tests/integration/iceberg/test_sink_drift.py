@@ -104,7 +104,9 @@ def same(sent, found, in_text=False):
             same(sent.get(one), found.get(one), in_text) for one in sent | found
         )
     if isinstance(sent, list) and isinstance(found, list):
-        return len(sent) == len(found) and all(map(same, sent, found, [in_text] * len(sent)))
+        return len(sent) == len(found) and all(
+            map(same, sent, found, [in_text] * len(sent), strict=False)
+        )
     if is_number(sent) and is_number(found):
         return same_number(sent, found, in_text)
     if isinstance(sent, time) or (in_text and isinstance(sent, date)):

@@ -9,7 +9,6 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import pytest
 from tests.kit.servers.certificates import make_certificates
@@ -29,7 +28,6 @@ from woodpecker.log.metadata.etcd import EtcdLogin, EtcdMetadata, EtcdTls
 from woodpecker.log.metadata.etcd_versions import revision_of
 from woodpecker.testing.servers.relay import Relay
 
-T = TypeVar("T")
 RUNTIME = SystemRuntime()
 KEY = "meta/log/orders"
 PATIENCE_S = 30
@@ -371,12 +369,12 @@ def test_without_the_extra_the_text_says_how_to_get_it():
     assert "pip install 'woodpecker-wal[etcd]'" in done.stdout
 
 
-async def _until_available(store: EtcdMetadata, call: Callable[[], Awaitable[T]]) -> T:
+async def _until_available[T](store: EtcdMetadata, call: Callable[[], Awaitable[T]]) -> T:
     async with asyncio.timeout(PATIENCE_S):
         while True:
             try:
                 return await call()
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 await asyncio.sleep(0.05)
 
 

@@ -119,7 +119,7 @@ class Clerk:
                 async with channel.producer() as producer, asyncio.TaskGroup() as tasks:
                     for _ in range(TASKS):
                         tasks.create_task(self._keep_calling(replica, producer))
-            except* (wp.Unavailable, wp.ProducerExpired, wp.Closed):
+            except* wp.Unavailable, wp.ProducerExpired, wp.Closed:
                 await asyncio.sleep(AGAIN_S)
 
     async def _keep_calling(self, replica: ChannelReplica, producer: Producer) -> None:

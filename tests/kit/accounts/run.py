@@ -9,7 +9,7 @@ from dataclasses import dataclass, fields, replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.kit.accounts.checker import check
 from tests.kit.accounts.clerk import CHANNEL, FIRST_SHARDS, MOST_SHARDS, Clerk, read_all
@@ -25,8 +25,6 @@ from tests.kit.stream_sim.witness import StreamWitness
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.testing.sim.weather import Fault, Weather
 from woodpecker.tools.backup import back_up, restore
-
-T = TypeVar("T")
 
 JOURNALS, CALM_S = 3, 2.0
 
@@ -75,12 +73,12 @@ def run_accounts_seed(seed: int, *, write: Callable[[str], object] | None = None
         return run_course(seed, plan, lambda town: AccountsCourse(town, plan, Path(folder)), write)
 
 
-async def _patiently(work: Callable[[], Awaitable[T]]) -> T:
+async def _patiently[T](work: Callable[[], Awaitable[T]]) -> T:
     async with asyncio.timeout(REST_S):
         while True:
             try:
                 return await work()
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 await asyncio.sleep(AGAIN_S)
 
 

@@ -217,5 +217,5 @@ async def write_until_failure(
             if len(segment.blocks) >= after_blocks and is_some_safe:
                 begun.set()  # from here on the end cannot be nothing
             await asyncio.sleep(0)
-    except (Fenced, OutcomeUnknown):
+    except Fenced, OutcomeUnknown:
         await asyncio.gather(*waiting, return_exceptions=True)

@@ -15,6 +15,7 @@ from typing import Self
 
 from tests.kit.faults.job import Job
 
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.errors import Unavailable
 
 POLL_S = 0.003
@@ -116,7 +117,7 @@ class Workers:
 
     async def _has_ended(self, worker: Worker) -> bool:
         # who gives up waiting must not take the answer away: it is told once
-        await asyncio.shield(asyncio.ensure_future(self._look(worker)))
+        await share_of(asyncio.ensure_future(self._look(worker)))
         return worker.status is not None
 
     async def _look(self, worker: Worker) -> None:

@@ -76,7 +76,7 @@ class Admin(User):
                     metadata = store.environment.catalog.store
                     await raise_level(StreamRecords(metadata, self.machine.runtime))
                 break
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 await asyncio.sleep(AGAIN_S)
         self.town.coverage["feature level raised"] += 1
 

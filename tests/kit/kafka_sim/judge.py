@@ -137,7 +137,7 @@ class Judge(KafkaReader, NativeReader):
                 try:
                     await self.read(client, partition, native, None, to_tail=True)
                     break
-                except (Unavailable, OutcomeUnknown):
+                except Unavailable, OutcomeUnknown:
                     await asyncio.sleep(AGAIN_S)
         if not partition.topic.loses_its_start:
             native.end, native.ended_s = final.end, self.town.loop.time()

@@ -178,7 +178,7 @@ class NativeReader(Reader):
                 except NotFound:
                     if not self.ledger.may_be_deleted(partition):
                         raise
-                except (Unavailable, OutcomeUnknown):
+                except Unavailable, OutcomeUnknown:
                     await asyncio.sleep(AGAIN_S)
                 await self.pause(2)
 

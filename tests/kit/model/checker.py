@@ -26,9 +26,7 @@ import gc
 import time
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
-
-State = TypeVar("State", bound=Hashable)
+from typing import Any, Protocol
 
 
 class Broken(AssertionError):
@@ -42,7 +40,7 @@ class Broken(AssertionError):
         self.move = move
 
 
-class Model(Protocol[State]):
+class Model[State: Hashable](Protocol):
     """What can be explored."""
 
     def starts(self) -> Iterable[State]:
@@ -92,7 +90,7 @@ class Result:
         return "\n".join([numbers, *steps])
 
 
-def explore(
+def explore[State: Hashable](
     model: Model[State],
     *,
     goal: Callable[[State], bool] | None = None,

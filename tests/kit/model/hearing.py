@@ -70,7 +70,8 @@ def judged_by_the_worst_word(
 
 def judged_always(*seen: Any, **facts: Any) -> bool:
     """Mutant: as often as it likes."""
-    return may_stand_early(*seen, **(facts | {"since_early_ms": SESSION_MS}))
+    facts["since_early_ms"] = SESSION_MS
+    return may_stand_early(*seen, **facts)
 
 
 class HearingModel(Model[State]):

@@ -64,7 +64,8 @@ def judged(answer: Answer, *, is_up: bool, still_ms: float, is_loopback: bool) -
 
 def judged_without_watching(answer: Answer, **facts: Any) -> MemberPresence:
     """Mutant: who does not answer is gone."""
-    return judged(answer, **(facts | {"still_ms": SESSION_MS}))
+    facts["still_ms"] = SESSION_MS
+    return judged(answer, **facts)
 
 
 def judged_by_any_refusal(answer: Answer, **facts: Any) -> MemberPresence:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tests.kit.model import cases
 from tests.kit.model.checker import Model
@@ -22,10 +22,8 @@ NO_MARKER = "a node registers without its store's marker"
 ANY_BOOT = "a node replaces the record of a later run"
 ONLY_MISSING = "a node accepts the record of an earlier run"
 
-T = TypeVar("T")
 
-
-def _with(values: tuple[T, ...], index: int, value: T) -> tuple[T, ...]:
+def _with[T](values: tuple[T, ...], index: int, value: T) -> tuple[T, ...]:
     return (*values[:index], value, *values[index + 1 :])
 
 

@@ -78,5 +78,5 @@ async def _read_all(client: StreamingClient, name: str) -> list[Message]:
         try:
             channel = await client.open_channel(name)
             return [one async for one in channel.consume(end="tail")]
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             await asyncio.sleep(AGAIN_S)

@@ -48,7 +48,7 @@ class QueueAdmin(Admin):
             while not jobs.vcids:
                 try:
                     await self._create_queue(jobs)
-                except (Unavailable, OutcomeUnknown):
+                except Unavailable, OutcomeUnknown:
                     await asyncio.sleep(AGAIN_S)
 
     async def main(self) -> None:

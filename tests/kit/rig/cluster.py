@@ -181,7 +181,8 @@ class Cluster:
         self.metadata: str | None = options.get("metadata")
         self.members: list[Member] = []
         self.allows_crashes = False
-        self._run, self._options = run, {"store": self.store} | options
+        self._run = run
+        self._options: dict[str, Any] = {"store": self.store, **options}
         self._ever: list[Member] = []
         self._prefix = f"cluster-{len(run.clusters) + 1}-" if run.clusters else ""
         run.clusters.append(self)

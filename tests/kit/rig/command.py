@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from tests.kit.rig.cluster import HAS_KAFKA
@@ -24,7 +24,6 @@ from tests.kit.rig.run import Run
 
 SKIPPED = 3
 Flag = tuple[str, dict[str, Any]]
-Function = TypeVar("Function", bound=Callable[..., Awaitable[None]])
 
 
 @dataclass(frozen=True)
@@ -48,7 +47,7 @@ def flag(name: str, default: object = None, text: str = "", **more: Any) -> Flag
     return name, {"default": default, "help": text, **more}
 
 
-def scenario(
+def scenario[Function: Callable[..., Awaitable[None]]](
     *flags: Flag,
     name: str = "",
     why_not: Callable[[], str | None] | None = None,

@@ -126,7 +126,7 @@ class Load:
             queue |= {"max_deliveries": MAX_DELIVERIES, "dead_letters": DEAD_LETTERS}
         async with self.connect() as client:
             for topic in sorted(set(plan.topics) - self.history.values("topic")):
-                options = POLICIES.get(topic, {}) | {"mode": plan.modes.get(topic)}
+                options = {**POLICIES.get(topic, {}), "mode": plan.modes.get(topic)}
                 channel = await client.create_channel(
                     topic, partitions=plan.partitions, exist_ok=True, **options
                 )

@@ -80,7 +80,7 @@ async def transact(client: Client, channel: Channel, partition: int) -> None:
                 if is_doomed(next(numbers)):
                     raise _OnPurpose
                 history.note("committed?", name)
-        except (_OnPurpose, Aborted):
+        except _OnPurpose, Aborted:
             history.note("aborted", name)
             return False
         history.note("committed", name)

@@ -99,7 +99,7 @@ class EtcdMember:
         try:
             with open_directly(self.health_url, timeout_s=2) as reply:
                 return bool(json.load(reply).get("health") == "true")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     def _failed(self, what: str) -> str:

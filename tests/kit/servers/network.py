@@ -15,7 +15,7 @@ import subprocess
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Self, TypeVar
+from typing import Self
 
 from woodpecker.errors import Unavailable
 from woodpecker.testing.servers.launch import CLONE_NEWNET
@@ -23,8 +23,6 @@ from woodpecker.testing.servers.process import Host
 
 SUBNET = "198.18.{}.{}"  # RFC 2544: for tests of networks; here only inside the namespaces
 ROUTER, HOST, SIDE = 1, 2, 3
-
-T = TypeVar("T")
 
 
 class Network:
@@ -128,7 +126,7 @@ class Network:
     def _ip(self, fd: int, *commands: str) -> None:
         _run(fd, ["ip", "-batch", "-"], "\n".join(commands) + "\n")
 
-    def _on(self, name: str, make: Callable[[], T]) -> T:
+    def _on[T](self, name: str, make: Callable[[], T]) -> T:
         fd = self._fds[name]
 
         def there() -> T:
@@ -175,7 +173,7 @@ def _check(answer: int, what: str) -> None:
         raise OSError(number, f"{what}: {os.strerror(number)}")
 
 
-def _in_thread(make: Callable[[], T]) -> T:
+def _in_thread[T](make: Callable[[], T]) -> T:
     """A thread of its own may change its namespace: it ends with it."""
     made: list[T] = []
     failed: list[BaseException] = []

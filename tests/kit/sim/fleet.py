@@ -256,7 +256,7 @@ async def _opened(client: Client) -> None:
         try:
             await client.open()
             return
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             await asyncio.sleep(RETRY_S)
 
 

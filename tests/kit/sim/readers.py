@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from tests.kit.history.payloads import item_of
 from tests.kit.sim.stage import Role, as_is
@@ -22,7 +21,6 @@ from woodpecker.log.client import Client
 from woodpecker.log.cursor import Cursor
 from woodpecker.log.handle import Log
 
-T = TypeVar("T")
 LOOK_BATCHES = 5
 COMMIT_S = 0.3
 
@@ -81,12 +79,12 @@ class ReadingRole(Role):
         )
 
 
-async def _insist(act: Callable[[], Awaitable[T]]) -> T:
+async def _insist[T](act: Callable[[], Awaitable[T]]) -> T:
     """Until it is done, or refused for good."""
     while True:
         try:
             return await act()
-        except (Unavailable, OutcomeUnknown, Fenced):
+        except Unavailable, OutcomeUnknown, Fenced:
             await asyncio.sleep(0.5)
 
 

@@ -79,7 +79,7 @@ def run_seed(
             world.fail("I7", str(hang))
         except MemoryError:
             world.fail("I7", "out of memory")
-        except (Exception, asyncio.CancelledError):  # noqa: BLE001  a bug of drivers or of the simulator
+        except Exception, asyncio.CancelledError:  # noqa: BLE001  a bug of drivers or of the simulator
             world.fail("errors", traceback.format_exc())
         for complaint in loop.complaints:
             world.fail("errors", complaint_text(complaint))

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.kit.history.payloads import Made, make
 from tests.kit.history.recorder import Recorder
@@ -30,7 +30,6 @@ from woodpecker.log.client import Client
 from woodpecker.log.handle import Log
 from woodpecker.testing.sim.weather import Fault
 
-T = TypeVar("T")
 BORNE = (Fenced, NotWritten, OutcomeUnknown, Unavailable, Conflict, OutOfRange)
 
 
@@ -75,7 +74,7 @@ class Stage:
             try:
                 await client.open()
                 break
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 await asyncio.sleep(0.2)
         try:
             yield client
@@ -175,7 +174,7 @@ class Role:
             world = self.machine.world
             world.fail("errors", f"{self.machine.name} met {type(error).__name__}: {error}")
 
-    async def told(
+    async def told[T](
         self, number: int, act: Callable[[], Awaitable[T]], value: Callable[[T], int]
     ) -> T | None:
         """Carry out what ``number`` was recorded for; None: it failed. A user may give up waiting."""
@@ -195,7 +194,7 @@ class Role:
         self.recorder.ok(number, value(result))
         return result
 
-    async def _patiently(self, act: Callable[[], Awaitable[T]]) -> T:
+    async def _patiently[T](self, act: Callable[[], Awaitable[T]]) -> T:
         if self.rng.random() >= self.plan.gives_up:
             return await act()
         async with asyncio.timeout(self.rng.random() * 0.1):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Coroutine
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.kit.sim.adapters import AdaptersWithNodes
 from tests.kit.sim.fleet import Fleet
@@ -23,8 +23,6 @@ from woodpecker.testing.sim.world import SimRuntime
 
 NODES = 3
 NODE_DISK_BYTES = 4 << 30
-
-T = TypeVar("T")
 
 
 class _BufferedAdapters(AdaptersWithNodes):
@@ -80,7 +78,7 @@ async def _leave_open() -> None:
     """The stores are shared by all clients, and end with their loop."""
 
 
-def run_on_stores(mode: Kind, work: Callable[[Stores], Coroutine[Any, Any, T]]) -> T:
+def run_on_stores[T](mode: Kind, work: Callable[[Stores], Coroutine[Any, Any, T]]) -> T:
     """Run ``work`` with new stores on a virtual loop. In a running loop, call it in a thread."""
     with simulated_loop() as loop:
         stores = Stores(World(loop, 0), mode)

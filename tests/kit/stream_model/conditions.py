@@ -97,7 +97,7 @@ class Leader:
         """Judge and write a native batch, and return its result, which may be that of a repeat."""
         fold, producer = self.fold, asked.pop("producer", "plain")
         following = fold.sessions[producer].last_sequence + 1 if producer in fold.sessions else 0
-        fields = {"sequence": following, "vcid": VCID, "count": len(keys), "grant_tick": 0} | asked
+        fields = {"sequence": following, "vcid": VCID, "count": len(keys), "grant_tick": 0, **asked}
         admit = admission.judge(
             fold, admission.Asked(producer=producer, epoch=0, **fields), tick=fold.last_tick + 1,
             pressure=admission.Pressure(), settings=DEFAULTS,

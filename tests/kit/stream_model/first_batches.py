@@ -208,7 +208,8 @@ def _evicted(partition: Partition) -> Partition:
 
 def begins_anywhere(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
     """Mutant: any batch starts a session, as on Kafka."""
-    return validate_records(fold, vcid, records, **more | {"held_back": (0, records.sequence)})
+    more["held_back"] = 0, records.sequence
+    return validate_records(fold, vcid, records, **more)
 
 
 def begins_after_refusal(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:

@@ -71,7 +71,7 @@ def run_course(
             loop.run_until_complete(check_memory(town))
         except Hang as hang:
             town.fail("S14", str(hang))
-        except (Exception, asyncio.CancelledError):  # noqa: BLE001  a bug of drivers or of the simulator
+        except Exception, asyncio.CancelledError:  # noqa: BLE001  a bug of drivers or of the simulator
             town.fail("errors", traceback.format_exc())
         for complaint in loop.complaints:
             town.fail("errors", complaint_text(complaint))
@@ -268,7 +268,7 @@ class Course(ABC):
             for address in self.town.addresses:
                 try:
                     await dialer.endpoint(address).call(Drain(node=slot, draining=False))
-                except (Refused, Unavailable, OutcomeUnknown):
+                except Refused, Unavailable, OutcomeUnknown:
                     continue
                 return
             await asyncio.sleep(AGAIN_S)

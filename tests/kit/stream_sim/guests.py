@@ -129,7 +129,7 @@ class GuestUser:
         name = self._machine.rng.choice(list(deeds))
         try:
             await deeds[name]()
-        except (InvalidRequest, NotFound):
+        except InvalidRequest, NotFound:
             self._town.coverage["guest: refused"] += 1
         else:
             self._town.fail("S19", f"{self._slot} could {name} what is not his")
@@ -149,7 +149,7 @@ class GuestUser:
             channel = await client.open_channel(SHARED)
             async for _ in channel.consume_batches(end="tail"):
                 pass
-        except (InvalidRequest, NotFound):
+        except InvalidRequest, NotFound:
             return False
         except WoodpeckerError:
             return None

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.books import Book, Sent
 from tests.kit.stream_sim.brokers import Side
 from tests.kit.stream_sim.town import AGAIN_S, Town, created
 
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.kafka.backend.topics import ChannelTopics
 from woodpecker.kafka.batches import Connection, Fetched, NewBatch
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
@@ -28,8 +28,6 @@ LOST_RESPONSES = 0.1  # of a producer, which then sends its batches again
 AGAIN = frozenset(
     {Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT}
 )
-
-T = TypeVar("T")
 
 
 class Line:
@@ -47,7 +45,7 @@ class Line:
             raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
         return found[0].partitions[0].leader, found[0].partitions[0].vcid
 
-    async def call(self, node: str, work: Callable[[Side], Awaitable[T]]) -> T:
+    async def call[T](self, node: str, work: Callable[[Side], Awaitable[T]]) -> T:
         """Let a node do it. Raises: KafkaRefusal; TimeoutError: nobody knows whether it was done."""
         town = self._town
         there = [  # more than one: who was stopped for long may lead while its successor waits
@@ -71,7 +69,7 @@ class Line:
         await asyncio.sleep(self._machine.rng.random() * 0.01)
         task = server.process.start(answered(), f"answers {self._machine.name}")
         async with asyncio.timeout(CALL_S):
-            found = await asyncio.shield(task)
+            found = await share_of(task)
         if isinstance(found, KafkaRefusal):
             raise found
         return found
@@ -229,7 +227,7 @@ class KafkaReaderUser:
                 self._town.fail("S17", f"{self._machine.name} at {at}: {refused}")
             try:
                 return (await line.ends(self._book.name))[0]
-            except (KafkaRefusal, TimeoutError):
+            except KafkaRefusal, TimeoutError:
                 return at
         if refused.reason not in AGAIN:
             text = f"{self._machine.name} at {at}: {refused.reason.name}, {refused}"

@@ -43,7 +43,7 @@ class ConsumerUser:
             while not self._machine.is_over:
                 try:
                     await self._read(channel, view)
-                except (Unavailable, OutcomeUnknown):
+                except Unavailable, OutcomeUnknown:
                     pass
                 except OutOfRange as error:
                     if is_kept:

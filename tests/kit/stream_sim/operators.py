@@ -90,7 +90,7 @@ class BroadcasterUser:
                     resources=one.resources,
                     barrier=one.is_barrier,
                 )
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 await asyncio.sleep(AGAIN_S)
                 continue
             self._note(one, positions)

@@ -150,7 +150,7 @@ async def created(town: Town, client: StreamingClient, name: str) -> Channel:
             return await client.create_channel(
                 name, exist_ok=True, retention_age_s=town.plan.retention_age_s
             )
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             await asyncio.sleep(AGAIN_S)
 
 
@@ -163,7 +163,7 @@ async def serve(town: Town, machine: Machine, slot: str) -> None:
         try:
             await store.open()
             break
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             await asyncio.sleep(AGAIN_S)
     member = Member(
         store, SlotDialer(town, machine.name), roles, address=machine.name,
@@ -174,7 +174,7 @@ async def serve(town: Town, machine: Machine, slot: str) -> None:
         try:
             await member.start()
             break
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             await asyncio.sleep(AGAIN_S)
     ends = [machine.should_end.wait()]
     if member.node is not None:

@@ -110,7 +110,7 @@ def _runs(pid: int) -> bool:
     """A zombie whose new parent has not looked yet does not run."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return stat.rpartition(")")[2].split()[0] != "Z"
 

@@ -39,7 +39,9 @@ async def fill(service, partitions=PARTITIONS):
     clients = [service.connect() for _ in range(8)]
     for _ in range(BATCHES // len(clients)):
         indexes = [rng.randrange(partitions) for _ in clients]
-        await asyncio.gather(*map(lambda one, at: one.produce("t", DATA, at), clients, indexes))
+        await asyncio.gather(
+            *map(lambda one, at: one.produce("t", DATA, at), clients, indexes, strict=False)
+        )
         for index in indexes:
             ends[index] += 1
     return ends

@@ -627,7 +627,7 @@ def test_standbys_with_replicas_lose_nothing_among_kills_pauses_and_failing_requ
         while True:
             try:
                 await serve(process)
-            except (wp.Fenced, wp.OutcomeUnknown, wp.Unavailable, wp.NotWritten):
+            except wp.Fenced, wp.OutcomeUnknown, wp.Unavailable, wp.NotWritten:
                 await asyncio.sleep(1)
 
     async def scenario(sim):

@@ -26,7 +26,7 @@ def seqs(snapshots):
 async def can_start(log):
     try:
         return bool(await recovered(log))
-    except (wp.Corrupt, wp.OutOfRange):
+    except wp.Corrupt, wp.OutOfRange:
         return False
 
 

@@ -87,7 +87,7 @@ class Cluster:
     async def accepts(self, leader, index):
         try:
             await self.brokers[leader].partitions.open(TOPIC, index)
-        except (KeyError, KafkaRefusal):
+        except KeyError, KafkaRefusal:
             return False
         return True
 

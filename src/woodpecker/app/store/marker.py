@@ -225,7 +225,7 @@ async def _put_metadata(metadata: MetadataStore, store_id: str) -> None:
     value = records.encode_store_marker(StoreMarker(store_id=store_id, sealing="auto"))
     try:
         await metadata.put(METADATA_KEY, value, expect=None)
-    except (Conflict, OutcomeUnknown):
+    except Conflict, OutcomeUnknown:
         return  # The caller reads the marker again and learns the outcome.
 
 
@@ -233,5 +233,5 @@ async def _put_objects(objects: ObjectStore, store_id: str) -> None:
     marker = StoreMarker(store_id=store_id, notes_journals=True)
     try:
         await objects.create(keys.STORE_MARKER, records.encode_store_marker(marker))
-    except (AlreadyExists, OutcomeUnknown):
+    except AlreadyExists, OutcomeUnknown:
         return

@@ -40,7 +40,7 @@ def close_to_others(path: Path) -> bool:
             # Closing a descriptor of the file would release the locks that SQLite holds on it.
             os.chmod(path, stat.S_IMODE(mode) & ~stat.S_IRWXO, follow_symlinks=False)
         return not path.lstat().st_mode & stat.S_IRWXO
-    except (OSError, NotImplementedError):  # for a link, and on Windows
+    except OSError, NotImplementedError:  # for a link, and on Windows
         return False
 
 

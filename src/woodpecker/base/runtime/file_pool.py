@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 from woodpecker.base.runtime.thread_starts import no_thread, try_to_start
 from woodpecker.errors import Closed, OutcomeUnknown, Unavailable
@@ -29,7 +29,6 @@ LOCAL_PATIENCE = 6
 # A step gets one more tick for each so many bytes that it moves.
 BYTES_PER_TICK = 1 << 20
 
-T = TypeVar("T")
 
 # The result, the work, and whether the work must run even after its caller was given an error.
 _Job = tuple["asyncio.Future[Any]", Callable[[], Any], bool]
@@ -71,7 +70,7 @@ def close_if_late(file: BinaryIO) -> BinaryIO:
     return file
 
 
-async def run_limited(name: str, work: Callable[[], T], patience: int = 1) -> T:
+async def run_limited[T](name: str, work: Callable[[], T], patience: int = 1) -> T:
     """Run one piece of work in a thread, with the time limit. It must be harmless if it ends late.
 
     Raises: Unavailable: the directory ``name`` does not answer. Also whatever ``work`` raises.
@@ -88,7 +87,7 @@ async def run_limited(name: str, work: Callable[[], T], patience: int = 1) -> T:
         pool.stop()
 
 
-async def run_on_path(path: Path, work: Callable[[], T]) -> T:
+async def run_on_path[T](path: Path, work: Callable[[], T]) -> T:
     """Like ``run_limited``, but with the longer limit, because ``path`` may be on a busy disk."""
     return await run_limited(str(path), work, LOCAL_PATIENCE)
 
@@ -111,7 +110,7 @@ class ThreadPool:
         self._drained = asyncio.Event()
         self._closed = False
 
-    async def run(self, work: Callable[[], T], *, is_cleanup: bool = False) -> T:
+    async def run[T](self, work: Callable[[], T], *, is_cleanup: bool = False) -> T:
         """Run ``work`` in a thread. Cancellation: work that has been handed over may still run.
 
         Args:

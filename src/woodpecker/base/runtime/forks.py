@@ -29,14 +29,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from importlib import import_module
 from types import ModuleType
-from typing import Literal, Protocol, TypeVar
+from typing import Literal, Protocol
 
 from woodpecker.base.runtime.greenlets import check_grpc_can_run
 from woodpecker.base.runtime.reloading import reload_library
 from woodpecker.errors import InvalidRequest
 
 Library = Literal["obstore", "grpc"]
-T = TypeVar("T")
 
 FORK_SUPPORT = "GRPC_ENABLE_FORK_SUPPORT"
 # The wheels on PyPI hide this function, so it can be found only in a shared libgrpc.
@@ -72,7 +71,7 @@ def refuse_after_fork(handle: Handle) -> None:
     _handles.add(handle)
 
 
-def keep_after_fork(native: T) -> T:
+def keep_after_fork[T](native: T) -> T:
     """Make sure that a forked child never frees this object of gRPC or obstore, and return it.
 
     Freeing it wakes the library's threads, which the child does not have. gRPC may then abort. The

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 # A blocking reader gathers what has arrived until it has this much. Switching threads then costs
 # little beside the work for the items themselves.
 GATHER_ITEMS, GATHER_BYTES = 1_000, 1 << 20
 
 
-class Handout(Generic[T]):
+class Handout[T]:
     """Items that the event loop has prepared. It can always tell which of them the program has taken.
 
     Attributes:

@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import Any, TypeVar
-
-Handle = TypeVar("Handle", bound=AbstractAsyncContextManager[Any])
+from typing import Any
 
 
-class Opening(Coroutine[Any, Any, Handle]):
+class Opening[Handle: AbstractAsyncContextManager[Any]](Coroutine[Any, Any, Handle]):
     """Wraps a coroutine that returns an open handle. ``async with`` also closes the handle.
 
     It is a coroutine itself, so ``asyncio.create_task`` and ``asyncio.gather`` accept it.

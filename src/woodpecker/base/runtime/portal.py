@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.forks import refuse_after_fork
 from woodpecker.base.runtime.greenlets import check_loop_can_start
@@ -20,8 +20,6 @@ from woodpecker.errors import Closed, InvalidRequest, WoodpeckerError
 LEAVE_S = 30.0  # an overall limit; each client also limits the time that it takes to close
 DEFER_S = 0.002  # how long deferred work waits for more, so that one wake-up serves all of it
 DEFERRED_MAX = 10_000  # beyond this, the caller waits for the loop
-
-T = TypeVar("T")
 
 
 class _Deferred:
@@ -90,7 +88,7 @@ class Portal:
         """Whether the caller runs in the loop's own thread, and so cannot wait for it."""
         return threading.get_ident() == self._thread.ident
 
-    def call(self, work: Coroutine[Any, Any, T]) -> T:
+    def call[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run ``work`` in the loop and wait. Raises: what it raises; Closed: the client is closed."""
         if not self._close.alive or threading.get_ident() == self._thread.ident:
             work.close()
@@ -105,7 +103,7 @@ class Portal:
             future.cancel()  # no effect if it is the call's own failure
             raise
 
-    async def wait(self, work: Coroutine[Any, Any, T]) -> T:
+    async def wait[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Do the same as ``call`` for a task of another event loop."""
         if not self._close.alive:
             work.close()
@@ -132,7 +130,7 @@ class Portal:
         except RuntimeError:
             raise self._refusal() from None
 
-    def defer(self, work: Callable[[T], object], argument: T) -> None:
+    def defer[T](self, work: Callable[[T], object], argument: T) -> None:
         """Have the loop call ``work``, which must not raise, within moments and before any later ``call``.
 
         Unlike ``post``, it does not wake the loop each time. Raises: Closed.

@@ -6,19 +6,17 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import cancel_and_wait
 
-T = TypeVar("T")
-
 FIRST_AHEAD = 2  # loads started for the first result; doubles with every result taken
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PrefetchLoad(Generic[T]):
+class PrefetchLoad[T]:
     """A planned load: the size of its result, and the function that starts it."""
 
     size_bytes: int
@@ -37,14 +35,14 @@ class Width:
     starts_gently: bool = True
 
 
-def in_order(
+def in_order[T](
     runtime: Runtime, loads: Iterable[PrefetchLoad[T]], *, max_loads: int, max_bytes: int
 ) -> AsyncIterator[T]:
     """Call ``in_width`` with a fixed width."""
     return in_width(runtime, loads, Width(loads=max_loads, bytes=max_bytes))
 
 
-async def in_width(
+async def in_width[T](
     runtime: Runtime, loads: Iterable[PrefetchLoad[T]], width: Width
 ) -> AsyncIterator[T]:
     """Yield the results of ``loads`` in their order, while the next ones are under way.
@@ -79,7 +77,7 @@ async def in_width(
 
 
 @asynccontextmanager
-async def closing(iterator: AsyncIterator[T]) -> AsyncIterator[AsyncIterator[T]]:
+async def closing[T](iterator: AsyncIterator[T]) -> AsyncIterator[AsyncIterator[T]]:
     """Close ``iterator`` on the way out, now and not when it is collected."""
     try:
         yield iterator

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import OutcomeUnknown, Unavailable, Unconfirmed
 
 FIRST_MS = 20.0
 LIMIT_MS = 2_000.0
-
-T = TypeVar("T")
 
 
 def delay_ms(
@@ -69,7 +66,7 @@ class Backoff:
         )
 
 
-async def with_retries(
+async def with_retries[T](
     runtime: Runtime, attempt: Callable[[], Awaitable[T]], *errors: type[Exception], tries: int
 ) -> T:
     """Call ``attempt`` until it raises none of ``errors``, at most ``tries`` times.

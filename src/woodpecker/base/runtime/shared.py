@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import mark_error_seen
 
 # After this long, a question may hang, and no longer delays the next one.
 OVERTAKE_MS = 250.0
-
-T = TypeVar("T")
-Key = TypeVar("Key", bound=Hashable)
 
 
 class TaskStopped(Exception):
     """The task's owner cancelled it. Its waiters were not cancelled, so they get this error."""
 
 
-async def result_of(task: asyncio.Task[T]) -> T:
+async def result_of[T](task: asyncio.Task[T]) -> T:
     """Wait for the task's result. Cancelling the caller does not cancel the task.
 
     Raises: TaskStopped, or the task's own error.
@@ -30,11 +27,13 @@ async def result_of(task: asyncio.Task[T]) -> T:
     return task.result()
 
 
-def share_of(future: asyncio.Future[T]) -> asyncio.Future[T]:
+def share_of[T](future: asyncio.Future[T]) -> asyncio.Future[T]:
     """A future with the same outcome, which one caller may cancel.
 
-    Since Python 3.14 ``asyncio.shield`` logs an error that comes after its caller gave up.
+    Unlike ``asyncio.shield``, it does not log an error that comes after its caller gave up.
     """
+    if future.done():
+        return future
     own: asyncio.Future[T] = future.get_loop().create_future()
 
     def pass_on(_: object) -> None:
@@ -49,7 +48,15 @@ def share_of(future: asyncio.Future[T]) -> asyncio.Future[T]:
         else:
             own.set_exception(error)
 
+    def give_up(_: object) -> None:
+        # A future may outlive many callers, so all that give up leave one callback behind.
+        if not future.done():
+            future.remove_done_callback(pass_on)
+            future.remove_done_callback(mark_error_seen)
+            future.add_done_callback(mark_error_seen)
+
     future.add_done_callback(pass_on)
+    own.add_done_callback(give_up)
     return own
 
 
@@ -88,7 +95,7 @@ class SharedCall:
                 raise self._error
 
 
-class _Round(Generic[T]):
+class _Round[T]:
     """The callers that share one answer."""
 
     def __init__(self) -> None:
@@ -96,7 +103,7 @@ class _Round(Generic[T]):
         self.task: asyncio.Task[None] | None = None
 
 
-class SharedQuestions(Generic[Key, T]):
+class SharedQuestions[Key: Hashable, T]:
     """Gives each caller the answer to a question that was asked after its call began [C641].
 
     Callers with the same key that arrive during one question share the next. Unlike ``SharedCall``,

@@ -12,15 +12,12 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import ParamSpec, TypeVar
 
 from woodpecker.errors import Unavailable
 
 RETRY_S = 0.1
 ADVICE = "raise the limit on tasks (ulimit -u, TasksMax, pids.max) or on memory"
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _log = logging.getLogger("woodpecker")
 
@@ -51,7 +48,7 @@ def warn_of_wait(name: str) -> None:
     _log.warning("%s: the system refuses a new thread, so work waits: %s", name, ADVICE)
 
 
-async def patiently(call: Callable[[], Awaitable[T]]) -> T:
+async def patiently[T](call: Callable[[], Awaitable[T]]) -> T:
     """Repeat a call for as long as the event loop's executor gets no thread for it.
 
     That executor keeps what it has refused and may run it later, so it must be harmless to repeat,
@@ -70,7 +67,7 @@ async def patiently(call: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(RETRY_S)
 
 
-async def in_thread(function: Callable[..., T], *args: object) -> T:
+async def in_thread[T](function: Callable[..., T], *args: object) -> T:
     """Like ``asyncio.to_thread`` on an event loop that is not ours, but waits for a thread."""
     result: Future[T] = Future()
     try:
@@ -90,13 +87,13 @@ class PatientExecutor(ThreadPoolExecutor):
 
     _is_short = False
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Schedule the call, from the event loop's thread."""
         result: Future[T] = Future()
         self._offer(result, _once(result, lambda: fn(*args, **kwargs)))
         return result
 
-    def _offer(self, result: Future[T], job: Callable[[], None]) -> None:
+    def _offer[T](self, result: Future[T], job: Callable[[], None]) -> None:
         try:
             super().submit(job)
         except RuntimeError as error:
@@ -109,7 +106,7 @@ class PatientExecutor(ThreadPoolExecutor):
         else:
             self._is_short = False
 
-    def _offer_again(self, result: Future[T], job: Callable[[], None]) -> None:
+    def _offer_again[T](self, result: Future[T], job: Callable[[], None]) -> None:
         if result.running() or result.done():
             return
         try:
@@ -118,7 +115,7 @@ class PatientExecutor(ThreadPoolExecutor):
             result.cancel()
 
 
-def _once(result: Future[T], work: Callable[[], T]) -> Callable[[], None]:
+def _once[T](result: Future[T], work: Callable[[], T]) -> Callable[[], None]:
     """Return a job that does ``work`` only the first time that it runs, and settles ``result``."""
     left = [work]
 

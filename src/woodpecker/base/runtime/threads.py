@@ -12,11 +12,10 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.thread_starts import RETRY_S, is_refusal, warn_of_wait
 
-T = TypeVar("T")
 Work = Callable[[], None]
 
 _IDLE_S = 5.0  # a thread without work ends after this
@@ -59,7 +58,9 @@ class Threads:
             self._count += 1
         self._start_thread()
 
-    async def run(self, work: Callable[[], T], discard: Callable[[T], object] | None = None) -> T:
+    async def run[T](
+        self, work: Callable[[], T], discard: Callable[[T], object] | None = None
+    ) -> T:
         """Result of ``work``, done in a thread.
 
         Cancellation: the work is done nevertheless; ``discard`` then gets its result, in a thread.
@@ -172,7 +173,7 @@ class Lane:
             self._is_running = True
         self._threads.put(self._turn)
 
-    def start(
+    def start[T](
         self, work: Callable[[], T], discard: Callable[[T], object] | None = None
     ) -> asyncio.Future[T]:
         """Do ``work`` after all that was put before it, even if the future is cancelled: see ``Threads.run``."""
@@ -190,7 +191,7 @@ class Lane:
         self._threads.put(self._turn)
 
 
-def _start(
+def _start[T](
     put: Callable[[Work], None], work: Callable[[], T], discard: Callable[[T], object] | None
 ) -> asyncio.Future[T]:
     loop = asyncio.get_running_loop()
@@ -219,7 +220,7 @@ def _start(
     return future
 
 
-def _ignore(discard: Callable[[T], object], result: T) -> None:
+def _ignore[T](discard: Callable[[T], object], result: T) -> None:
     try:
         discard(result)
     except OSError:

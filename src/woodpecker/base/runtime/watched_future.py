@@ -7,12 +7,10 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from concurrent.futures._base import FINISHED, RUNNING
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-class WatchedFuture(Future[T]):
+class WatchedFuture[T](Future[T]):
     """A future that an event loop completes for other threads. It cannot be cancelled.
 
     It knows whether anybody has retrieved its error. A writer or producer holds it in place of

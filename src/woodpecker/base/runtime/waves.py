@@ -5,16 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
-Other = TypeVar("Other")
 
-
-async def in_waves(
+async def in_waves[Item, Result](
     work: Callable[[Item], Awaitable[Result]],
     items: Iterable[Item],
     most: int,
@@ -39,7 +34,7 @@ async def in_waves(
     return results + await together(work, wave)
 
 
-async def in_pool(
+async def in_pool[Item, Result](
     work: Callable[[Item], Awaitable[Result]], items: Sequence[Item], most: int
 ) -> list[Result]:
     """Apply ``work`` to ``most`` items at a time, and return the results in their order.
@@ -63,7 +58,9 @@ async def in_pool(
     return [results[number] for number in range(len(items))]
 
 
-async def together(work: Callable[[Item], Awaitable[Result]], wave: Sequence[Item]) -> list[Result]:
+async def together[Item, Result](
+    work: Callable[[Item], Awaitable[Result]], wave: Sequence[Item]
+) -> list[Result]:
     """Apply ``work`` to all items at once, and raise the first error when all have ended."""
     # One item is the usual case, and needs no task.
     if len(wave) <= 1:
@@ -76,7 +73,9 @@ async def together(work: Callable[[Item], Awaitable[Result]], wave: Sequence[Ite
     return results
 
 
-async def both(first: Awaitable[Result], second: Awaitable[Other]) -> tuple[Result, Other]:
+async def both[Result, Other](
+    first: Awaitable[Result], second: Awaitable[Other]
+) -> tuple[Result, Other]:
     """Run two operations at once, but fail as if the second had followed the first."""
     task = asyncio.ensure_future(second)
     try:

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator
-from typing import TypeVar
 
 from woodpecker.base.runtime.scheduler import Account, Kind, Scheduler
-
-T = TypeVar("T")
 
 # The unit of work is the parsing of one small record, so this takes a few milliseconds.
 TURN_WORK = 1_000
@@ -60,7 +57,7 @@ class WorkBudget:
             self.when_refilled(refilled.set)
             await refilled.wait()
 
-    async def run(self, steps: Generator[int, None, T]) -> T:
+    async def run[T](self, steps: Generator[int, None, T]) -> T:
         """Run a generator that yields the work of each step, and return its result."""
         await self.spend(0)
         while True:
@@ -71,7 +68,7 @@ class WorkBudget:
                 return result
             await self.spend(work)
 
-    def attempt(self, steps: Generator[int, None, T]) -> T | None:
+    def attempt[T](self, steps: Generator[int, None, T]) -> T | None:
         """Do the same as ``run`` without waiting, or give up and return None."""
         while not self.is_spent:
             try:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.base.security.credentials import Access, read_key, read_secret
@@ -14,7 +13,6 @@ from woodpecker.errors import InvalidRequest
 LOOK_MS = 1_000
 OLD = ".old"
 
-T = TypeVar("T")
 _log = logging.getLogger("woodpecker.access")
 
 
@@ -65,7 +63,7 @@ class Keyring:
         self._kept = tuple(secret.encode() for secret in secrets)
 
 
-class _Read(Generic[T]):
+class _Read[T]:
     """A value read from files, which are checked for changes at most once per ``LOOK_MS``."""
 
     def __init__(

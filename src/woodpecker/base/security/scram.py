@@ -212,7 +212,7 @@ def _parts(text: str, *names: str, max_chars: int = LONGEST_MESSAGE) -> Mapping[
 def _decoded(text: str) -> bytes:
     try:
         return b64decode(text, validate=True)
-    except (Base64Error, ValueError):
+    except Base64Error, ValueError:
         raise ScramError("part of a SCRAM message is not valid base64") from None
 
 

@@ -200,7 +200,7 @@ async def why_refused(host: str, port: int, access: Access) -> str:
     except ssl.SSLError as error:
         no_tls = "it does not use TLS: leave out tls_ca, tls_cert and tls_key"
         return no_tls if error.reason == "WRONG_VERSION_NUMBER" else ""
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return ""
     finally:
         if writer is not None:
@@ -222,7 +222,7 @@ async def speaks_tls(host: str, port: int) -> bool:
     try:
         async with asyncio.timeout(LOOK_S):
             _, writer = await asyncio.open_connection(host, port, ssl=context)
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return False
     writer.close()
     with suppress(OSError, TimeoutError):

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.errors import Unavailable
@@ -33,12 +33,10 @@ from woodpecker.streaming.transport.memory import DEAD_AFTER_MS, MemoryNetwork, 
 from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.sim.loop import Process, SimLoop, simulated_loop
 
-T = TypeVar("T")
-
 POLL_S = 0.1
 
 
-def run_simulated(work: Callable[[], Awaitable[T]]) -> T:
+def run_simulated[T](work: Callable[[], Awaitable[T]]) -> T:
     """Run ``work`` on a new ``SimLoop``. In a running loop, call it in a thread.
 
     Raises: Unavailable: a member has failed.

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.company.cluster import SimulatedCluster, run_simulated
@@ -15,8 +15,6 @@ from woodpecker.bench.distant.members import PAYLOAD
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.settings import DEFAULTS
-
-T = TypeVar("T")
 
 SETTLE_S, QUIET_S, PROBE_S, POLL_S = 20.0, 100.0, 0.5, 0.01
 AGREED_US = 100_000  # a tick this close to the clock has no lead worth measuring
@@ -104,7 +102,7 @@ def idle_puts_a_minute(distance: Distance, *, is_merged: bool, minutes: int) -> 
     return _run(work, distance, members=3)
 
 
-def _run(
+def _run[T](
     work: Callable[[SimulatedCluster, Sequence[Channel]], Coroutine[Any, Any, T]],
     distance: Distance,
     *,

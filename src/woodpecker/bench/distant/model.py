@@ -12,7 +12,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, S
 from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.app.client import connect_through
 from woodpecker.bench.distant.distance import Distance, Traffic
@@ -26,13 +26,11 @@ from woodpecker.log.storage.names import byte_range, check_key
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.testing import virtual
 
-T = TypeVar("T")
-
 URL = "s3://model"
 CHUNK_BYTES = 1 << 20
 
 
-def run_model(
+def run_model[T](
     work: Callable[[ModelBucket], Coroutine[Any, Any, T]],
     distance: Distance | None = None,
     *,
@@ -201,7 +199,7 @@ class ModelBucket:
         await self._transfer("put", size_bytes)
         await self._request("put", lambda: None)
 
-    async def _request(self, kind: str, effect: Callable[[], T]) -> T:
+    async def _request[T](self, kind: str, effect: Callable[[], T]) -> T:
         """Spend one latency. The request takes effect halfway through it."""
         self._traffic.requests[kind] += 1
         half_s = self.distance.latency_s(kind, self._chance) / 2

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -17,7 +17,6 @@ from woodpecker.cli.common.session import Session
 if TYPE_CHECKING:
     from woodpecker.kafka.admin.group_admin import GroupAdmin, GroupFacts, TopicPartition
 
-T = TypeVar("T")
 
 GroupName = Annotated[str, typer.Argument(metavar="GROUP", help="The name of the group.")]
 
@@ -152,7 +151,7 @@ def delete(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> None:
     session.report({"group": group, "deleted": True}, f"deleted group {one_line(group)}")
 
 
-def _with_admin(
+def _with_admin[T](
     session: Session, kafka: str | None, work: Callable[[GroupAdmin], Awaitable[T]]
 ) -> T:
     from woodpecker.kafka.admin.group_admin import GroupAdmin

@@ -287,7 +287,7 @@ def status(
         async def look(name: str) -> list[dict[str, Any]]:
             try:
                 return await sinks_of(await client.open_channel(name), count_for_s, max_age_s)
-            except (NotFound, InvalidRequest):
+            except NotFound, InvalidRequest:
                 if names:
                     raise
                 # The channel was just deleted, or this user may see it but not read it.

@@ -85,7 +85,7 @@ async def open_acls(
         try:
             async with session.connect(reads=True) as store:
                 return (await access_of(store).load()).users
-        except (InvalidRequest, NotFound):
+        except InvalidRequest, NotFound:
             warn("did not check that the users of the ACLs exist here: to do that, add --store")
             return None
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -16,7 +16,6 @@ from woodpecker.cli.common.session import Session
 if TYPE_CHECKING:
     from woodpecker.kafka.admin.transaction_admin import TransactionAdmin, TransactionFacts
 
-T = TypeVar("T")
 
 ID_MAX_BYTES = 32_767  # the longest string that Kafka's protocol can carry
 
@@ -103,7 +102,7 @@ def abort(ctx: typer.Context, transactional_id: Id, kafka: Brokers = None) -> No
     session.report({"transactional_id": transactional_id, "fenced": is_fenced}, text)
 
 
-def _with_admin(
+def _with_admin[T](
     session: Session, kafka: str | None, work: Callable[[TransactionAdmin], Awaitable[T]]
 ) -> T:
     from woodpecker.kafka.admin.transaction_admin import TransactionAdmin

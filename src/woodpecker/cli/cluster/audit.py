@@ -118,7 +118,7 @@ async def _events_of(
                         positions[name] = entry.seq + 1
                         try:
                             event = read(entry.payload)
-                        except (ValueError, TypeError):
+                        except ValueError, TypeError:
                             # Anybody can give a log of their own such a name.
                             if not has_warned:
                                 warn(
@@ -137,7 +137,7 @@ async def _events_of(
 
 async def _new_events(
     client: Client, start: datetime, positions: dict[str, int]
-) -> AsyncGenerator[Event, None]:
+) -> AsyncGenerator[Event]:
     """Follow each log, because reading them all again and again would be expensive on a bucket."""
     import asyncio
 
@@ -187,7 +187,7 @@ async def note(client: Client, what: str) -> None:
 
     try:
         who = f"{getpass.getuser()}@{socket.gethostname()}"
-    except (ImportError, KeyError, OSError):
+    except ImportError, KeyError, OSError:
         who = f"somebody@{socket.gethostname()}"
     event = Event(who=who, what=what, at_us=client.environment.runtime.now_us())
 

@@ -6,7 +6,7 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from woodpecker.log.metadata.node_records import NodeRecords
     from woodpecker.log.rules.membership import NodeRecord
 
-T = TypeVar("T")
 
 NodeName = Annotated[str, typer.Argument(metavar="NODE", help="The name of the node.")]
 LOOK_MS = 500.0
@@ -298,7 +297,7 @@ def forget(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
     session.report({"node": node, "state": NodeState.FORGOTTEN}, f"node {node} is forgotten")
 
 
-def _with_nodes(
+def _with_nodes[T](
     session: Session,
     work: Callable[[Nodes], Awaitable[T]],
     *,

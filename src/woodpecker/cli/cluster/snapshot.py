@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.tasks import cancel_and_wait
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from woodpecker.streaming.ports import Dialer
     from woodpecker.streaming.requests import ClusterState
 
-T = TypeVar("T")
 
 MANIFESTS_AT_ONCE = 64
 LEADER_S = 5.0
@@ -103,7 +102,7 @@ class Deadline:
         self._at = None if limit_s is None else asyncio.get_running_loop().time() + limit_s
         self.left_out: set[str] = set()
 
-    async def run(self, what: str, check: Awaitable[T], instead: T) -> T:
+    async def run[T](self, what: str, check: Awaitable[T], instead: T) -> T:
         """Return the result of a check, or ``instead`` once the time is up."""
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._at):
@@ -171,7 +170,7 @@ async def manifests_of(client: Client, logs: Sequence[str]) -> dict[str, Manifes
     async def read(log: str) -> Manifest | None:
         try:
             return await client.environment.catalog.read(log)
-        except (NotFound, StaleMetadata):
+        except NotFound, StaleMetadata:
             return None
 
     found = await in_pool(read, logs, MANIFESTS_AT_ONCE)

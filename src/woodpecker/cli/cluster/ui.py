@@ -59,7 +59,6 @@ def ui(
 
 
 async def _serve(session: Session, address: tuple[str, int]) -> None:
-    import asyncio
 
     from woodpecker.base.runtime.runtime import SystemRuntime
     from woodpecker.cli.common.serving import stop_signals
@@ -87,7 +86,7 @@ async def _serve(session: Session, address: tuple[str, int]) -> None:
             with stop_signals(at_second=lambda: sys.exit(1)) as stop:
                 link = f"http://{server.address}/#key={console.let_in(OWNER)}"
                 print(f'{{"url": "{link}"}}' if session.is_json else f"open {link}", flush=True)
-                await asyncio.shield(stop.wait())
+                await stop.wait()
         finally:
             await server.close()
             await console.close()
@@ -124,6 +123,6 @@ class _Service:
             await way_from_store(self._store, self._access)  # a copy has no service of its own
             async with await self.connect(LOOK_S) as client:
                 await client.list_channels("-")  # no name begins so
-        except (Unavailable, InvalidRequest):  # InvalidRequest: gRPC is not installed
+        except Unavailable, InvalidRequest:  # InvalidRequest: gRPC is not installed
             return False
         return True

@@ -58,5 +58,5 @@ def _session(ctx: typer.Context) -> Session:
 def _soon(ask: Callable[[], list[str]]) -> list[str]:
     try:
         return ask()
-    except (WoodpeckerError, TimeoutError, OSError):
+    except WoodpeckerError, TimeoutError, OSError:
         return []  # a shell that completes has no place for messages

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from woodpecker.kafka.admin.client import Login
     from woodpecker.kafka.admin.cluster import Address, Admin
 
-T = TypeVar("T")
-A = TypeVar("A", bound="Admin")
 
 Brokers = Annotated[
     str | None,
@@ -30,7 +28,7 @@ Brokers = Annotated[
 ]
 
 
-def with_kafka_admin(
+def with_kafka_admin[A: "Admin", T](
     session: Session, kafka: str | None, kind: type[A], work: Callable[[A], Awaitable[T]]
 ) -> T:
     """Run ``work`` with an admin client for the broker ``kafka``, or for those on record."""

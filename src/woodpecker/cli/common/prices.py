@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import typer
 
-PutPrice: TypeAlias = Annotated[float, typer.Option(min=0, help="Dollars per million PUTs.")]
-GetPrice: TypeAlias = Annotated[float, typer.Option(min=0, help="Dollars per million GETs.")]
-ListPrice: TypeAlias = Annotated[float, typer.Option(min=0, help="Dollars per million LISTs.")]
+PutPrice = Annotated[float, typer.Option(min=0, help="Dollars per million PUTs.")]
+GetPrice = Annotated[float, typer.Option(min=0, help="Dollars per million GETs.")]
+ListPrice = Annotated[float, typer.Option(min=0, help="Dollars per million LISTs.")]

@@ -10,7 +10,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from woodpecker.base.host.allocator import keep_freed_memory
 from woodpecker.base.host.machine import raise_open_files_limit
@@ -32,14 +32,13 @@ GC_THRESHOLDS = (50_000, 20, 100_000)
 # busy. Python's default of 5 ms is many times as long as the sync.
 SWITCH_INTERVAL_S = 0.0003
 
-Facts_co = TypeVar("Facts_co", covariant=True)
 Until = Callable[[Callable[[], None]], AbstractContextManager[asyncio.Event]]
 
 
-class Server(Protocol[Facts_co]):
+class Server[Facts](Protocol):
     """A process that ``run_server`` runs: a LogStore node or a member of the streaming service."""
 
-    async def start(self) -> Facts_co:
+    async def start(self) -> Facts:
         """Begin; what the ready line tells."""
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -49,9 +48,9 @@ class Server(Protocol[Facts_co]):
         """End all parts. Bounded."""
 
 
-def run_server(
-    make: Callable[[], Server[Facts_co]],
-    say_ready: Callable[[Facts_co], None],
+def run_server[Facts](
+    make: Callable[[], Server[Facts]],
+    say_ready: Callable[[Facts], None],
     until: Until | None = None,
 ) -> None:
     """Run one until Ctrl-C or SIGTERM; the second one ends it at once. Its log goes to stderr.
@@ -72,8 +71,8 @@ def run_server(
             runner.close()
 
 
-async def _serve(
-    make: Callable[[], Server[Facts_co]], say_ready: Callable[[Facts_co], None], until: Until
+async def _serve[Facts](
+    make: Callable[[], Server[Facts]], say_ready: Callable[[Facts], None], until: Until
 ) -> None:
     # Collecting the little garbage that imports leave would take a tenth of the start.
     gc.freeze()
@@ -96,7 +95,7 @@ async def _serve(
             await server.close()
 
 
-async def _run(server: Server[Facts_co], stop: asyncio.Event) -> None:
+async def _run[Facts](server: Server[Facts], stop: asyncio.Event) -> None:
     runtime = SystemRuntime()
     collecting = runtime.spawn(collect_garbage(runtime), "collect garbage")
     try:

@@ -7,7 +7,7 @@ import os
 import signal
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.cli.common.exits import Terminated
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from woodpecker.log.client import Client
     from woodpecker.log.handle import Log
 
-T = TypeVar("T")
 
 NO_STORE = "there is no Woodpecker store"
 _SELECT = "select it with --store or WOODPECKER_STORE"
@@ -122,7 +121,7 @@ class Session:
         if self.config["read_only"]:
             raise InvalidRequest("read_only is set: this command would write")
 
-    def with_client(
+    def with_client[T](
         self,
         work: Callable[[Client], Awaitable[T]],
         *,
@@ -140,7 +139,7 @@ class Session:
 
         return run(main())
 
-    def with_log(
+    def with_log[T](
         self,
         name: str,
         work: Callable[[Log], Awaitable[T]],
@@ -156,7 +155,7 @@ class Session:
         return self.with_client(main, reads=reads)
 
 
-def run(work: Awaitable[T]) -> T:
+def run[T](work: Awaitable[T]) -> T:
     """Run to the end. Ctrl-C and SIGTERM cancel ``work``, which closes what it has open."""
 
     async def main() -> T:

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from woodpecker.cli.common.session import Session, run
 
@@ -18,14 +18,13 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.client.connection.routing import Routing
 
-T = TypeVar("T")
 
 ASK_TIMEOUT_S = 30.0
 QUIET_MS = 1_500.0  # a wait that is shorter is not worth a word
 PATIENCE_MS = 5_000.0  # with an address where nobody has ever answered
 
 
-def with_streaming(
+def with_streaming[T](
     session: Session,
     work: Callable[[StreamingClient], Awaitable[T]],
     *,
@@ -60,7 +59,7 @@ def client_of(addresses: list[str], access: Access, timeout_s: float | None) -> 
     )
 
 
-def with_admin(session: Session, work: Callable[[AdminClient], Awaitable[T]]) -> T:
+def with_admin[T](session: Session, work: Callable[[AdminClient], Awaitable[T]]) -> T:
     """Run ``work`` with the means to ask coordinator and owners."""
 
     async def main() -> T:
@@ -70,7 +69,7 @@ def with_admin(session: Session, work: Callable[[AdminClient], Awaitable[T]]) ->
     return run(main())
 
 
-async def work_with_admin(
+async def work_with_admin[T](
     addresses: list[str],
     access: Access,
     work: Callable[[AdminClient], Awaitable[T]],
@@ -99,7 +98,7 @@ def _is_named(session: Session) -> bool:
     return session.config.text("streaming.address") is not None
 
 
-async def _telling(work: Awaitable[T], routing: Routing, *, is_named: bool) -> T:
+async def _telling[T](work: Awaitable[T], routing: Routing, *, is_named: bool) -> T:
     """Do ``work``; what keeps it waiting is told on stderr, once until it is something else.
 
     Raises: Unavailable: nobody has ever answered at an address that was named, which may be mistyped. Where a

@@ -5,18 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from typing import TypeVar
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.entry import NO_TIME
-
-T = TypeVar("T")
 
 _PART = re.compile(r"%(.?)|\\([nt\\])", re.DOTALL)
 _ESCAPES = {"n": b"\n", "t": b"\t", "\\": b"\\"}
 
 
-def templated(text: str, fields: Mapping[str, Callable[[T], bytes]]) -> Callable[[T], bytes]:
+def templated[T](text: str, fields: Mapping[str, Callable[[T], bytes]]) -> Callable[[T], bytes]:
     """What writes one by the template.
 
     Args:
@@ -52,6 +49,6 @@ def time_bytes(time_us: int) -> bytes:
         return b""
     try:
         moment = datetime.fromtimestamp(time_us / 1e6, UTC)
-    except (ValueError, OverflowError):  # behind the year 9999
+    except ValueError, OverflowError:  # behind the year 9999
         return b"%d us" % time_us
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z").encode()

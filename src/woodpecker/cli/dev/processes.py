@@ -17,6 +17,7 @@ from woodpecker.base.host.children import signal_when_orphaned
 from woodpecker.base.host.direct_http import open_directly
 from woodpecker.base.host.permissions import DIRECTORY_MODE
 from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.cli.dev.layout import Program
 from woodpecker.errors import Unavailable
 
@@ -105,7 +106,7 @@ class Child:
         """Whether it has ended, after waiting for it."""
         try:
             async with asyncio.timeout(timeout_s):
-                await asyncio.shield(self._watch)
+                await share_of(self._watch)
         except TimeoutError:
             return False
         return True
@@ -140,5 +141,5 @@ def _answers(method: str, url: str) -> bool:
     try:
         with open_directly(request, timeout_s=ASK_TIMEOUT_S) as reply:
             return bool(reply.status in (200, 201))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False

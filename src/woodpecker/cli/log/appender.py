@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.cli.common.cutting import Entries, cut_texts, make_cutter
 from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.common.formats import Format
@@ -110,7 +111,7 @@ class InputAppender:
 
     async def _settle_one(self) -> None:
         # shielded: a Ctrl-C must not cut off a batch that is on its way
-        seqs = await asyncio.shield(self._in_flight[0])
+        seqs = await share_of(self._in_flight[0])
         self._in_flight.popleft()
         if seqs:
             self._first = seqs[0] if self._first is None else self._first

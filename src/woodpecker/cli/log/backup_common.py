@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable, Callable, Container
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from woodpecker.log.export.export import ExportReport
     from woodpecker.tools.backup.place import BackupRepository
 
-T = TypeVar("T")
 
 Where = Annotated[
     str,
@@ -32,7 +31,7 @@ Where = Annotated[
 ]
 
 
-def with_place(
+def with_place[T](
     url: str, work: Callable[[BackupRepository], Awaitable[T]], *, writes: bool = False
 ) -> T:
     """Run ``work`` with an open place."""

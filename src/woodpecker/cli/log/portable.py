@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from woodpecker.log.client import Client
     from woodpecker.log.export.export import ExportReport
 
-T = TypeVar("T")
 
 File = Annotated[Path, typer.Argument(metavar="FILE", help="The path of the export.")]
 
@@ -66,7 +65,7 @@ def import_(ctx: typer.Context, name: Name, file: File) -> None:
     _print(session, session.with_client(work, creates=True), f"imported {file} as log {name}")
 
 
-def copying(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
+def copying[T](session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
     """Run a copy with a client that can place holds, or with a read-only one if writing is not allowed."""
     from woodpecker.app.client import allowing_failed_race
     from woodpecker.errors import WoodpeckerError

@@ -318,8 +318,8 @@ class GroupAdmin(Admin):
     async def _share_group(self, home: Address, group: str) -> shares.DescribedShareGroup | None:
         if not await self._offers(home, SHARE_GROUP_DESCRIBE, 1):
             return None
-        found: shares.DescribedShareGroup
-        (found,) = (await self._ask(home, shares.ShareDescribeRequest(group_ids=[group]))).groups
+        answer = await self._ask(home, shares.ShareDescribeRequest(group_ids=[group]))
+        found: shares.DescribedShareGroup = answer.groups[0]
         if found.error_code in NO_SHARE_GROUP:
             return None
         _check(found.error_code, group)
@@ -373,8 +373,8 @@ class GroupAdmin(Admin):
             _check(partition.error_code, topic)
 
     async def _look_at(self, home: Address, group: str) -> DescribedGroup:
-        found: DescribedGroup
-        (found,) = (await self._ask(home, DescribeGroupsRequest(groups=[group]))).groups
+        answer = await self._ask(home, DescribeGroupsRequest(groups=[group]))
+        found: DescribedGroup = answer.groups[0]
         _check(found.error_code, group)
         return found
 

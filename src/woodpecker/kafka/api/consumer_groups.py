@@ -214,7 +214,7 @@ async def _topics(
             expected = running.consumers.expected.get(known.id)
             if expected is not None and expected != tuple(found):
                 found = await match(is_new=True)
-    except (KafkaRefusal, TimeoutError):
+    except KafkaRefusal, TimeoutError:
         if is_new:
             raise
         return None, {}  # the group goes on while the store is unreachable

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.base.runtime.waves import in_pool
@@ -50,8 +49,6 @@ NULL_PROTOCOL_VERSION = 7  # of JoinGroup
 NAMED_PROTOCOL_VERSION = 5  # of SyncGroup
 MEMBERS_AT_ONCE = 64
 OF_ONE_MEMBER = (Error.NONE, Error.UNKNOWN_MEMBER_ID, Error.FENCED_INSTANCE_ID)
-
-Answer = TypeVar("Answer", Joined, Synced, Error)
 
 
 async def find_coordinator(
@@ -171,7 +168,7 @@ async def join_group(context: RequestContext, request: JoinGroupRequest) -> Join
     )
 
 
-async def _ask(
+async def _ask[Answer: (Joined, Synced, Error)](
     context: RequestContext,
     group: str,
     make: Callable[[int], Join | Sync | Leave],
@@ -294,7 +291,7 @@ async def _look_up(context: RequestContext, watched: tuple[str, ...]) -> tuple[M
             found = await context.topic_matcher.match(
                 watched, "", all_topics(context), context.runtime, is_new=False
             )
-    except (KafkaRefusal, TimeoutError):
+    except KafkaRefusal, TimeoutError:
         return ()
     return tuple(found)
 

@@ -135,7 +135,9 @@ class ProduceHandler:
             prepared = [*zip(partitions, heads, strict=True)]
             call.outcomes = self._put_prepared(call, envelope.names, prepared)
         else:
-            call.outcomes = [*map(self._put, envelope.names, partitions, batches, heads)]
+            call.outcomes = [
+                *map(self._put, envelope.names, partitions, batches, heads, strict=False)
+            ]
         if has_limits and _is_over_quota(partitions):
             self._charge_share(call)
         return True

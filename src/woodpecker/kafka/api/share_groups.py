@@ -214,7 +214,7 @@ async def _updated(
             found[:] = await context.topic_matcher.match(
                 names, "", all_topics(context), context.runtime, is_new=is_new
             )
-    except (KafkaRefusal, TimeoutError):
+    except KafkaRefusal, TimeoutError:
         # A member that has its topics goes on while the store is unreachable.
         if is_new:
             raise

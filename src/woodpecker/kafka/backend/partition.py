@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Generator
 from functools import partial
-from typing import TypeVar
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.work_budget import WorkBudget
@@ -53,7 +52,6 @@ AGE_PAUSE_MS = 10_000.0
 TRIES = 3  # of a request under which the log is trimmed
 _REJECT = Mode.REJECT
 
-T = TypeVar("T")
 
 _log = logging.getLogger("woodpecker.kafka")
 
@@ -390,7 +388,7 @@ class LedPartition:
 
     # --- internals ---
 
-    async def _as_leader(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _as_leader[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Run ``work`` if this node still leads, and translate its errors into KafkaRefusal.
 
         If the log is trimmed under it, it is run again, because the archive may have it all [C57].

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Container, Mapping
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.waves import in_waves
@@ -48,8 +48,6 @@ from woodpecker.streaming.requests import (
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ShareGroupSettings
 
 PARTITIONS_AT_ONCE, TOPICS_AT_ONCE = 64, 16
-
-Reply = TypeVar("Reply")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -246,7 +244,7 @@ class ShareQueues:
         chosen = [index for index in range(len(channels)) if indexes is None or index in indexes]
         await in_waves(lambda index: work(channels[index], index), chosen, PARTITIONS_AT_ONCE)
 
-    async def _ask(self, request: Request[Reply]) -> Reply:
+    async def _ask[Reply](self, request: Request[Reply]) -> Reply:
         pchannel = request.pchannel  # type: ignore[attr-defined]  # all of these have one
         try:
             return await ask_owner(self._env, pchannel, request, "manage a share group")

@@ -149,7 +149,7 @@ class Acceptor:
                 break
             try:
                 accepted, _ = listener.accept()
-            except (BlockingIOError, ConnectionError):  # nobody waits, or the client has left
+            except BlockingIOError, ConnectionError:  # nobody waits, or the client has left
                 break
             except OSError as error:
                 problem = f"{error.strerror}. Raise the limit on open files, or add members"

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Hashable, Iterable
 from typing import Any
 
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.kafka.wire import groups_api, records_api, topics_api
 
 AT_ONCE = 64
@@ -92,7 +93,7 @@ class RunningChanges:
         )
         may_join = kind is self._kind and _ANYTHING not in things and len(self.tasks) < AT_ONCE
         if self.tasks and not (may_join and all(map(things.isdisjoint, self.tasks.values()))):
-            await asyncio.gather(*map(asyncio.shield, self.tasks), return_exceptions=True)
+            await asyncio.gather(*map(share_of, self.tasks), return_exceptions=True)
         if _ANYTHING in things:
             return False
         task = asyncio.current_task()

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from woodpecker.kafka.connection.session import KafkaConnectionState
 
@@ -27,9 +27,6 @@ class _HasSession(Protocol):
     session: KafkaConnectionState
 
 
-Connection = TypeVar("Connection", bound=_HasSession)
-
-
 class StalledProducers:
     """Recognizes the connections of one producer by their host and client id.
 
@@ -44,7 +41,7 @@ class StalledProducers:
         """Return whether to look for stalls more often than usual."""
         return since_departure_ms < DEPARTURE_MS or now_ms < self._started_ms + START_MS
 
-    def to_close(
+    def to_close[Connection: _HasSession](
         self, idle_ms: Mapping[Connection, int], now_ms: float, since_departure_ms: float
     ) -> tuple[list[Connection], list[Connection]]:
         """Return the connections to close in any case, and those to close if there are other brokers."""

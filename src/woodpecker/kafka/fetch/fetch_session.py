@@ -102,7 +102,7 @@ class FetchSession:
         """
         topic = self._topics[name]
         indexes = list(topic.sent)
-        changed = list(compress(count(), map(ne, idle, topic.sent.values())))
+        changed = list(compress(count(), map(ne, idle, topic.sent.values(), strict=False)))
         for position in changed:
             topic.sent[indexes[position]] = idle[position] or _UNSENT
         for index in map(indexes.__getitem__, served):

@@ -10,6 +10,7 @@ from weakref import WeakKeyDictionary
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.kafka.backend.queues import ShareQueues
@@ -157,7 +158,7 @@ class RunningShareGroup:
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_ms / 1000):
                 for task in tasks.values():
-                    await asyncio.shield(task)
+                    await share_of(task)
         for name, task in tasks.items():
             if task.done() and (refused := task.result()) is not None:
                 self.state.openings.pop(name, None)

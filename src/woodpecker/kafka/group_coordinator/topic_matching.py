@@ -8,6 +8,7 @@ from functools import lru_cache
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.kafka.backend.topics import Topics
 from woodpecker.kafka.groups.locality import LeaderZones, TopicZones
@@ -114,7 +115,7 @@ class TopicMatcher:
         if known is None or known.is_expired(now_ms) or (is_new and known.task.done()):
             task = runtime.spawn(_look_up(names, pattern, topics), "kafka subscribed topics")
             known = self._lookups[names, pattern] = _Lookup(task, now_ms)
-        found = await asyncio.shield(known.task)
+        found = await share_of(known.task)
         if isinstance(found, KafkaRefusal):
             raise KafkaRefusal(found.reason, found.message)
         return found.topics
@@ -127,7 +128,7 @@ class TopicMatcher:
     ) -> LeaderZones:
         """Return where the topics are led that ``match`` has just found for this subscription."""
         known = self._lookups.get((names, pattern))
-        if known is None or isinstance(found := await asyncio.shield(known.task), KafkaRefusal):
+        if known is None or isinstance(found := await share_of(known.task), KafkaRefusal):
             return {}
         if known.zones is None:
             nodes = await zones_of_nodes()

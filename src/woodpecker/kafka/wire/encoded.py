@@ -7,17 +7,15 @@ import struct
 from collections.abc import Callable, Sequence
 from itertools import chain, islice, takewhile
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct
-
-T = TypeVar("T")
 
 Part = bytes | bytearray | memoryview
 _MATCHED = itemgetter(0)
 
 
-class Rows(Sequence[T]):
+class Rows[T](Sequence[T]):
     """A received array of messages, which are decoded only when they are used.
 
     Attributes:

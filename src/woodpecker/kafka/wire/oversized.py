@@ -21,7 +21,7 @@ KEPT_MAX_BYTES = 1 << 20
 _INT16, _INT32 = struct.Struct(">h"), struct.Struct(">i")
 
 # A step says how many bytes come next, and whether to keep them.
-_Steps = Generator[tuple[int, bool], None, None]
+_Steps = Generator[tuple[int, bool]]
 _Number = Generator[tuple[int, bool], None, int]
 
 

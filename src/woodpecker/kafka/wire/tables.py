@@ -15,7 +15,7 @@ import types
 import typing
 from collections.abc import Callable, Sequence
 from dataclasses import MISSING, field, fields, replace
-from typing import Annotated, Any, TypeVar, Union, dataclass_transform
+from typing import Annotated, Any, Union, dataclass_transform
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.kafka.wire.encoded import Part as Part  # noqa: PLC0414  offered here
@@ -30,8 +30,6 @@ from woodpecker.kafka.wire.generator import (
     generate_writer,
 )
 from woodpecker.kafka.wire.varints import Malformed as Malformed  # noqa: PLC0414  offered here
-
-T = TypeVar("T")
 
 Int8 = Annotated[int, Number("b")]
 Int16 = Annotated[int, Number("h")]
@@ -52,7 +50,7 @@ _writers: dict[tuple[type, int, bool], Callable[[list[Part], Any], None]] = {}
 
 
 @dataclass_transform(kw_only_default=True)
-def message(cls: type[T]) -> type[T]:
+def message[T](cls: type[T]) -> type[T]:
     """Turn a class into a message whose fields are keyword-only and in wire order."""
     return dataclass(slots=True, kw_only=True)(cls)
 
@@ -64,7 +62,7 @@ def since(first: int, default: object = MISSING, *, until: int = 99) -> Any:  # 
     return field(default=default, metadata={"versions": (first, until)})
 
 
-def reader(
+def reader[T](
     cls: type[T], version: int, *, is_flexible: bool = False
 ) -> Callable[[memoryview, int], T]:
     """Return the decoder for one version of a message.
@@ -78,12 +76,12 @@ def reader(
     return known
 
 
-def decode(cls: type[T], version: int, data: memoryview, *, is_flexible: bool = False) -> T:
+def decode[T](cls: type[T], version: int, data: memoryview, *, is_flexible: bool = False) -> T:
     """Decode a message and ignore trailing bytes, as Kafka does. Raises: Malformed."""
     return reader(cls, version, is_flexible=is_flexible)(data, 0)
 
 
-def writer(
+def writer[T](
     cls: type[T], version: int, *, is_flexible: bool = False
 ) -> Callable[[list[Part], T], None]:
     """Return the encoder for one version of a message. It appends to a list of parts."""
@@ -100,8 +98,9 @@ def packer(usual: object, version: int, *names: str) -> Callable[..., bytes]:
     It takes those fields in that order, and ignores any that this version lacks. For a last field of
     bytes it takes their length, and the caller appends them. The version must not be flexible.
     """
-    known: Callable[..., bytes]
-    known = generate_packer(layout_of(type(usual), version), version, names, usual)
+    known: Callable[..., bytes] = generate_packer(
+        layout_of(type(usual), version), version, names, usual
+    )
     return known
 
 

@@ -6,7 +6,6 @@ import os
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from woodpecker.base.host.permissions import FILE_MODE, fit_in
 from woodpecker.log.disk.direct_file import NO_ROOM, DataFile
@@ -14,8 +13,6 @@ from woodpecker.log.disk.direct_file import NO_ROOM, DataFile
 RESERVE_BYTES = 1 << 20
 ROOMY = 8  # a disk that has less than so many times as much free is left alone
 BLOCK_BYTES = 4096
-
-T = TypeVar("T")
 
 
 class DiskReserve:
@@ -31,7 +28,7 @@ class DiskReserve:
         self.is_kept = False  # all of it, as far as this process knows
         self._lock = threading.Lock()
 
-    def lend_to(self, write: Callable[[], T]) -> T:
+    def lend_to[T](self, write: Callable[[], T]) -> T:
         """Call ``write``, and once more with the reserve's room if the disk is full.
 
         What remains is taken back at once, before bulk data can use it. Any thread may call this.

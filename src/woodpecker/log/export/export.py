@@ -180,7 +180,7 @@ def exported_log(path: Path) -> str | None:
             if kind != form.HEAD:
                 return None
             return records.decode_manifest(file.read(size), where=str(path)).name
-        except (Corrupt, InvalidRequest):  # damaged, or of a newer version
+        except Corrupt, InvalidRequest:  # damaged, or of a newer version
             return None
 
 
@@ -478,7 +478,7 @@ class _Export:
                 continue
             try:
                 kept = records.decode_snapshots(stored.cursor.data)
-            except (Corrupt, InvalidRequest):  # an ordinary cursor, or one of a newer version
+            except Corrupt, InvalidRequest:  # an ordinary cursor, or one of a newer version
                 continue
             intact = tuple(
                 [snapshot for snapshot in kept if await self._is_intact(output, replica, snapshot)]

@@ -6,7 +6,7 @@ import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import BinaryIO, Self, TypeVar
+from typing import BinaryIO, Self
 
 from woodpecker.base.host.directories import sync_directory
 from woodpecker.base.host.permissions import closed_opener
@@ -26,7 +26,6 @@ from woodpecker.log.storage.base import ObjectInfo
 
 WRITE_BYTES = 4 << 20
 
-T = TypeVar("T")
 
 Advance = Callable[[int], None]
 """A callback that receives the number of bytes that were done since its last call."""
@@ -225,7 +224,7 @@ class FileOutput(Output):
         sync_directory(self._target.parent)
 
 
-async def _in_thread(path: Path, work: Callable[[], T]) -> T:
+async def _in_thread[T](path: Path, work: Callable[[], T]) -> T:
     try:
         return await run_on_path(path, work)
     except Unavailable as error:

@@ -137,7 +137,9 @@ class HeaderColumn:
         self._lengths = lengths = column.take(8 * pair_count).cast("I")
         if sum(counts) != pair_count or 0 in counts:
             raise column.corrupt("header counts do not add up")
-        if owner_count and (owners[-1] >= count or not all(map(lt, owners, owners[1:]))):
+        if owner_count and (
+            owners[-1] >= count or not all(map(lt, owners, owners[1:], strict=False))
+        ):
             raise column.corrupt("headers of entries that are not there, or out of order")
         self._content = column.take(len(column.view) - column.pos)
         marked = range(0, len(lengths), _MARK_LENGTHS)
@@ -183,9 +185,18 @@ def encode_batches(batches: Sequence[BatchMark], count: int) -> bytes:
             f"caller column of {largest_bytes} bytes: at most {MAX_CALLER_COLUMN_BYTES} are allowed"
         )
     ids = list(map(_producer, producers)) if any(producers) else [b""] * len(batches)
-    rows = map(_BATCH.pack, firsts, counts, epochs, sequences, map(len, ids), map(len, columns))
+    rows = map(
+        _BATCH.pack,
+        firsts,
+        counts,
+        epochs,
+        sequences,
+        map(len, ids),
+        map(len, columns),
+        strict=False,
+    )
     try:
-        return _column(_U32.pack(len(batches)), *rows, *map(add, ids, columns))
+        return _column(_U32.pack(len(batches)), *rows, *map(add, ids, columns, strict=False))
     except struct.error as error:
         raise InvalidRequest(f"a batch of the producers {set(producers)}: {error}") from error
 
@@ -218,12 +229,16 @@ def decode_batches(column: Input, count: int) -> tuple[BatchMark, ...]:
         producers = list(map(bytes.decode, parts[::2]))
     except UnicodeDecodeError as error:
         raise column.corrupt(f"a producer id is not UTF-8: {error}") from error
-    return tuple(map(BatchMark, firsts, counts, parts[1::2], producers, epochs, sequences))
+    return tuple(
+        map(BatchMark, firsts, counts, parts[1::2], producers, epochs, sequences, strict=False)
+    )
 
 
 def _fit(firsts: Sequence[int], counts: Sequence[int], count: int) -> bool:
     """Whether batches are not empty, and lie one after another in a block of ``count`` entries."""
-    return min(counts) > 0 and all(map(le, map(add, firsts, counts), (*firsts[1:], count)))
+    return min(counts) > 0 and all(
+        map(le, map(add, firsts, counts, strict=False), (*firsts[1:], count), strict=False)
+    )
 
 
 def encode_controls(controls: Sequence[Control]) -> bytes:

@@ -10,7 +10,7 @@ second thread that uses the class meanwhile crashes the process.
 from __future__ import annotations
 
 import re
-from typing import TypeVar
+from typing import cast
 
 import msgspec
 from msgspec.json import Decoder
@@ -23,8 +23,6 @@ _FRONT = re.compile(
     rb'\{"woodpecker":"([a-z]{1,16})","format":([1-9][0-9]{0,8}),"digest":"([0-9a-f]{32})","value":'
 )
 _BACK = b"}\n"
-
-T = TypeVar("T")
 
 
 def encode(kind: str, plain: object, limit_bytes: int, *, format_number: int = 1) -> bytes:
@@ -43,7 +41,7 @@ def encode(kind: str, plain: object, limit_bytes: int, *, format_number: int = 1
     return data
 
 
-def decode(
+def decode[T](
     kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str, *, newest: int = 1
 ) -> T:
     """Check an envelope and decode its value. ``newest`` is the highest supported format.
@@ -81,10 +79,10 @@ def unwrap(kind: str, data: bytes, where: str) -> tuple[re.Match[bytes], bytes]:
     return front, value
 
 
-def convert(plain: object, decoder: Decoder[T], where: str) -> T:
+def convert[T](plain: object, decoder: Decoder[T], where: str) -> T:
     """Convert parsed JSON to the decoder's type. Raises: Corrupt."""
     try:
-        return msgspec.convert(plain, decoder.type)
+        return cast("T", msgspec.convert(plain, decoder.type))
     except (ValueError, RecursionError) as error:
         raise invalid_contents(where, error) from error
 

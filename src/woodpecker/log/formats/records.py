@@ -11,7 +11,7 @@ higher format. Fields added with a default do not hinder reading what was writte
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.json import Decoder
@@ -44,7 +44,6 @@ _FORMATS = {  # the newest that this version reads
     "pairing": 1, "channelsnapshots": 1, "snapshothead": 1, "guest": 1,
 }  # fmt: skip
 
-T = TypeVar("T")
 
 PageItem = Segment | PageRef
 
@@ -407,7 +406,7 @@ def decode_guest(data: Buffer, *, where: str = "guest") -> Guest:
     return _decode("guest", data, _GUEST, MAX_CURSOR_DATA_BYTES, where)
 
 
-def _decode(kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str) -> T:
+def _decode[T](kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str) -> T:
     return decode(kind, data, decoder, limit_bytes, where, newest=_FORMATS[kind])
 
 

@@ -302,10 +302,14 @@ def _is_chain(index: SealedIndex, footer: Footer) -> bool:
     next_offsets = [*index.offsets[1:], footer.index_offset]
     return (
         index.base_seqs[0] == footer.base_seq
-        and all(map(eq, map(add, index.base_seqs, index.counts), next_seqs))
-        and all(map(le, map(add, index.offsets, index.sizes), next_offsets))
+        and all(
+            map(eq, map(add, index.base_seqs, index.counts, strict=False), next_seqs, strict=False)
+        )
+        and all(
+            map(le, map(add, index.offsets, index.sizes, strict=False), next_offsets, strict=False)
+        )
         and list(index.numbers) == list(range(len(index)))
-        and all(map(le, index.timestamps, index.timestamps[1:]))
+        and all(map(le, index.timestamps, index.timestamps[1:], strict=False))
         and min(index.sizes) >= HEADER_BYTES
         and max(index.sizes) <= MAX_BLOCK_BYTES
         and sum(index.sizes) == footer.block_bytes

@@ -18,7 +18,7 @@ PART_BYTES, PARTS_AT_ONCE = 4 << 20, 8
 ReadRange = Callable[[int, int], Coroutine[Any, Any, Buffer]]
 """Takes a start and a length, and returns those bytes."""
 
-Check = Generator[int, Buffer, None]
+Check = Generator[int, Buffer]
 """Yields how many bytes it needs next, gets fewer at the object's end, and may raise Corrupt."""
 
 Checks = Mapping[int, Callable[[], Check]]

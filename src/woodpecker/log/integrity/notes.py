@@ -51,7 +51,7 @@ async def try_note(env: Stores, key: str, manifest: Manifest | None) -> bool:
     try:
         async with asyncio.timeout(PATIENCE_S):
             await write_note(env, key, manifest)
-    except (TimeoutError, NotWritten, InvalidRequest, Unavailable):
+    except TimeoutError, NotWritten, InvalidRequest, Unavailable:
         return False
     return env.has_rights
 

@@ -47,7 +47,7 @@ async def repair_segment(
             await _rewrite(env, manifest, segment, objects, source)
         except StaleMetadata:
             raise
-        except (Corrupt, NotFound):
+        except Corrupt, NotFound:
             continue
         return
     raise beyond_repair(segment, f"{objects.url}/{segment.sealed.key}", damage) from damage

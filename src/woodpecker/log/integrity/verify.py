@@ -317,7 +317,7 @@ class _Walk:
         _ = block.lengths  # this decompresses the body and checks that the lengths add up
         times = block.timestamps
         first, last = block.first_timestamp_us, block.last_timestamp_us
-        falls = times is not None and any(map(gt, times, times[1:]))
+        falls = times is not None and any(map(gt, times, times[1:], strict=False))
         if block.count and (falls or first < self._timestamp_us):
             raise Corrupt(f"{where}: timestamps go backwards", where=where)
         self._timestamp_us = max(self._timestamp_us, last) if block.count else self._timestamp_us

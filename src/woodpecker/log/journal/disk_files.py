@@ -14,7 +14,7 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from woodpecker.base.host.directories import sync_directory
 from woodpecker.base.host.filesystems import IN_PLACE_FILE_SYSTEMS, file_system_of, is_local
@@ -36,8 +36,6 @@ SPARE_S = spares.KEEP_MS / 1000
 _SUFFIX, _NEW = ".journal", ".new"
 _MODE = 0o600  # journals hold users' data, so other accounts must not read them
 _OWN = os.O_CLOEXEC | os.O_NOFOLLOW  # never follow a symlink that another account planted
-
-T = TypeVar("T")
 
 
 class _Spare(NamedTuple):
@@ -211,7 +209,7 @@ class DirectoryJournalFile:
             self._zeros.close()
             self._file.close()
 
-    async def _run(self, work: Callable[[], T]) -> T:
+    async def _run[T](self, work: Callable[[], T]) -> T:
         """Like ``Threads.run``; the file stays open until the work is really done."""
         self._begin()
         loop = asyncio.get_running_loop()

@@ -15,7 +15,7 @@ import contextlib
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import ClassVar, Generic, TypeVar
+from typing import ClassVar
 
 from woodpecker.base.runtime.retry import delay_ms, with_retries
 from woodpecker.base.runtime.runtime import Runtime
@@ -27,10 +27,8 @@ GOODBYE_S = 3.0
 GOODBYE_TRIES = 3
 FAILURES_OF_AN_OUTAGE = 3
 
-R = TypeVar("R")
 
-
-class Heartbeat(ABC, Generic[R]):
+class Heartbeat[R](ABC):
     """Renews one record until it is stopped or the record is lost. Use it on one event loop.
 
     A subclass says how its kind of record is read and written, and what a heartbeat contains.

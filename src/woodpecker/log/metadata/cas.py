@@ -8,7 +8,6 @@ version that moved proves nothing by itself, because somebody else may have writ
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import Backoff
@@ -18,11 +17,9 @@ from woodpecker.log.metadata.base import MetadataStore
 
 CHANGE_TIMEOUT_MS = 30_000
 
-State = TypeVar("State")
-
 
 @dataclass(frozen=True, slots=True)
-class Write(Generic[State]):
+class Write[State]:
     """A new state of a record, and the bytes that store it."""
 
     state: State
@@ -30,7 +27,7 @@ class Write(Generic[State]):
 
 
 @dataclass(slots=True, kw_only=True)
-class Swap(Generic[State]):
+class Swap[State]:
     """One change of one record. Call ``run`` once.
 
     Attributes:

@@ -147,7 +147,7 @@ class EtcdMetadata:
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 await self._watches.changed(key, self._key(key), version)
-        except (TimeoutError, WoodpeckerError):
+        except TimeoutError, WoodpeckerError:
             return
 
     async def acquire_lease(self, key: str, holder: str, ttl_ms: int) -> Lease | None:
@@ -220,7 +220,7 @@ class EtcdMetadata:
             return not agree((ours, await self._revision()), (theirs, theirs))
         except StoreRefused:
             return True
-        except (Unavailable, InvalidRequest):
+        except Unavailable, InvalidRequest:
             return False
         finally:
             await other.close()
@@ -306,7 +306,7 @@ class EtcdMetadata:
 def _store_id(marker: bytes) -> str:
     try:
         return decode_store_marker(marker).store_id
-    except (Corrupt, InvalidRequest):
+    except Corrupt, InvalidRequest:
         return ""
 
 

@@ -93,7 +93,7 @@ class EtcdLeases:
     async def _take(self, key: str, body: LeaseBody, lease_id: int) -> bool:
         try:
             await self._records.put_leased(key, body.encode(), lease_id, expect=None)
-        except (Conflict, NotFound):  # somebody has the key, or our lease ran out meanwhile
+        except Conflict, NotFound:  # somebody has the key, or our lease ran out meanwhile
             return False
         except OutcomeUnknown:
             # If it takes effect later than this read, the revocation takes the key away again.

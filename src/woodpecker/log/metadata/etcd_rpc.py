@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import grpc
 import grpc.aio
@@ -45,11 +45,8 @@ class Message(Protocol):
     def SerializeToString(self) -> bytes: ...  # noqa: N802
 
 
-Reply = TypeVar("Reply", bound=Message)
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Method(Generic[Reply]):
+class Method[Reply: Message]:
     """One RPC of etcd. ``repeatable``: sending it twice does no harm."""
 
     path: str
@@ -155,7 +152,7 @@ class EtcdConnection:
         self._outvoted: set[str] = set()
         self._revision = 0  # the highest that was read since the endpoints were last compared
 
-    async def call(self, method: Method[Reply], request: Message) -> Reply:
+    async def call[Reply: Message](self, method: Method[Reply], request: Message) -> Reply:
         """Send ``request`` and return the reply.
 
         Raises:
@@ -237,9 +234,9 @@ class EtcdConnection:
         await together(ask, endpoints)
         return dict(sorted(found.items()))
 
-    async def stream(
+    async def stream[Reply: Message](
         self, method: Method[Reply], requests: AsyncIterator[Message]
-    ) -> AsyncGenerator[Reply, None]:
+    ) -> AsyncGenerator[Reply]:
         """Open a stream and yield what arrives. Raises: Unavailable, InvalidRequest: it has ended."""
         until_ms = self._runtime.monotonic_ms() + self._timeout_ms
         async with self._connected(until_ms) as channel:
@@ -256,7 +253,9 @@ class EtcdConnection:
         """Close all channels; calls under way fail."""
         await self._channels.close()
 
-    async def _call(self, method: Method[Reply], request: Message) -> tuple[str, Reply]:
+    async def _call[Reply: Message](
+        self, method: Method[Reply], request: Message
+    ) -> tuple[str, Reply]:
         """Return the endpoint that answered, and its reply."""
         until_ms = self._runtime.monotonic_ms() + self._timeout_ms
         while True:
@@ -370,7 +369,7 @@ class EtcdConnection:
         self._turn(endpoint)
         raise Unavailable(self.strangers[endpoint])
 
-    async def _send(
+    async def _send[Reply: Message](
         self, channel: EtcdChannel, method: Method[Reply], request: Message, until_ms: float
     ) -> Reply:
         with self._translating(channel, method):
@@ -380,7 +379,9 @@ class EtcdConnection:
         return reply
 
     @contextmanager
-    def _translating(self, channel: EtcdChannel, method: Method[Reply]) -> Iterator[None]:
+    def _translating[Reply: Message](
+        self, channel: EtcdChannel, method: Method[Reply]
+    ) -> Iterator[None]:
         """Turn the failure of a request into one of our errors, and prepare for the next try."""
         self._channels.check_open()
         token, endpoint = channel.token, channel.endpoint
@@ -403,7 +404,7 @@ class EtcdConnection:
                 raise
             raise self._cut_by_close(method) from None
 
-    async def _unary(
+    async def _unary[Reply: Message](
         self,
         channel: grpc.aio.Channel,
         method: Method[Reply],
@@ -429,7 +430,7 @@ class EtcdConnection:
             call.cancel()
         raise Unavailable(f"etcd ended {method.path} without an answer; try again")
 
-    def _open_stream(
+    def _open_stream[Reply: Message](
         self,
         channel: grpc.aio.Channel,
         method: Method[Reply],
@@ -447,7 +448,7 @@ class EtcdConnection:
         if self.endpoints[self._current] == endpoint:
             self._current = (self._current + 1) % len(self.endpoints)
 
-    def _share(self, method: Method[Reply], until_ms: float) -> float:
+    def _share[Reply: Message](self, method: Method[Reply], until_ms: float) -> float:
         """How long one try may take: one that can be repeated elsewhere leaves time for that."""
         left_ms = self._left_ms(until_ms)
         if method.repeatable and len(self.endpoints) > 1:
@@ -457,7 +458,7 @@ class EtcdConnection:
     def _left_ms(self, until_ms: float) -> float:
         return until_ms - self._runtime.monotonic_ms()
 
-    def _cut_by_close(self, method: Method[Reply]) -> Closed | OutcomeUnknown:
+    def _cut_by_close[Reply: Message](self, method: Method[Reply]) -> Closed | OutcomeUnknown:
         if method.repeatable:
             return Closed("the metadata store was closed during the call; open a new one")
         return OutcomeUnknown("the metadata store was closed during the write; read the key again")

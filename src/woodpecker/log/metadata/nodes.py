@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait, mark_error_seen
 from woodpecker.errors import Closed, Unavailable, WoodpeckerError
 from woodpecker.log.metadata.base import MetadataStore
@@ -173,7 +174,7 @@ class NodeDirectory:
         self._refresh_soon(max_age_ms)
         if self._refreshing is None or self._is_closed:
             raise Closed("this client is closed; connect again")
-        task = asyncio.shield(self._refreshing)
+        task = share_of(self._refreshing)
         (failure,) = await asyncio.gather(task, return_exceptions=True)
         if isinstance(failure, asyncio.CancelledError):
             raise Closed("this client was closed")

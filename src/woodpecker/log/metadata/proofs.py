@@ -59,7 +59,7 @@ class ProofDesk:
                     return proof  # the last try came through
                 value = records.encode_tokens(before.with_new(proof.token))
                 await self._store.put(key, value, expect=None if found is None else found.version)
-            except (Conflict, OutcomeUnknown, Unavailable):  # one write a second and name, perhaps
+            except Conflict, OutcomeUnknown, Unavailable:  # one write a second and name, perhaps
                 if attempt < TRIES:
                     await self._runtime.sleep_ms(delay_ms(attempt, self._runtime.random()))
             else:

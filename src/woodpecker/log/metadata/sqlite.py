@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Closed, InvalidRequest, Unavailable
@@ -24,7 +23,6 @@ from woodpecker.log.metadata.worker import DatabaseThread, Job, Outcome
 
 BUSY_MS = 2000
 
-T = TypeVar("T")
 _Database = RecordDatabase | ReadOnlyDatabase
 
 
@@ -100,7 +98,7 @@ class SqliteMetadata(LeasesAsRecords):
         finally:
             self._worker.stop()
 
-    async def _write(self, work: Callable[[RecordDatabase], T]) -> T:
+    async def _write[T](self, work: Callable[[RecordDatabase], T]) -> T:
         def checked(database: _Database) -> T:
             if not isinstance(database, RecordDatabase):
                 raise InvalidRequest(
@@ -110,7 +108,7 @@ class SqliteMetadata(LeasesAsRecords):
 
         return await self._call(checked, joins=True, writes=True)
 
-    async def _call(
+    async def _call[T](
         self, work: Callable[[_Database], T], *, joins: bool = False, writes: bool = False
     ) -> T:
         self._check_open()

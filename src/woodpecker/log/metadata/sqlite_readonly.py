@@ -12,7 +12,6 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import TypeVar
 from urllib.parse import quote
 
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
@@ -27,7 +26,6 @@ from woodpecker.log.metadata.sqlite_file import (
 
 TRIES = 5
 
-T = TypeVar("T")
 _State = tuple[int, int, int, bool]  # inode, size, mtime (ns) of the database; is there a journal
 
 
@@ -51,7 +49,7 @@ class ReadOnlyDatabase:
         """The versions of ``keys`` now."""
         return self._read(lambda db: select_versions(db, keys))
 
-    def _read(self, work: Callable[[sqlite3.Connection], T]) -> T:
+    def _read[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         for _ in range(TRIES):
             before = self._state()
             try:
@@ -64,7 +62,7 @@ class ReadOnlyDatabase:
                 return result
         raise Unavailable(f"the metadata database {self._path} is being opened; try again")
 
-    def _read_once(self, work: Callable[[sqlite3.Connection], T], *, journal: bool) -> T:
+    def _read_once[T](self, work: Callable[[sqlite3.Connection], T], *, journal: bool) -> T:
         mode = "mode=ro" if journal else "mode=ro&immutable=1"
         uri = f"file:{quote(str(self._path))}?{mode}"
         with (

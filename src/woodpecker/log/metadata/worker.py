@@ -8,14 +8,12 @@ from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.thread_starts import no_thread, try_to_start
 
 AT_ONCE = 256  # calls taken from the queue
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,7 +77,9 @@ class DatabaseThread:
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
 
-    async def run(self, call: Callable[[], T], *, joins: bool = False, writes: bool = False) -> T:
+    async def run[T](
+        self, call: Callable[[], T], *, joins: bool = False, writes: bool = False
+    ) -> T:
         """Run ``call`` in the thread and return its result or raise its error; see ``Job``.
 
         Raises: Unavailable: the thread cannot be started, so the call is not made.

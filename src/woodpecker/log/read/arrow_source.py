@@ -51,7 +51,7 @@ class LogSource:
         if not isinstance(self._start, Earliest):
             self._first = found.start
 
-    async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows, None]:
+    async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows]:
         """Yield the entries of the range."""
         gathered = _Gathered()
         async with reader.read_batches(
@@ -102,7 +102,7 @@ class _Gathered:
         offsets = pc.cumulative_sum_checked(columns.numbers(pa.int32(), self._lengths))
         data = b"".join(self._data)
         fixed = [
-            pa.arange(self._end_seq - count, self._end_seq),  # type: ignore[attr-defined]  # newer than the stubs
+            pa.arange(self._end_seq - count, self._end_seq),
             columns.numbers(TIME, self.times),
             columns.headers_column(count, self._headers),
         ]

@@ -189,7 +189,7 @@ class _Finder:
         source = self._env.source(manifest, segment)
         try:
             return await source.stored_end() if isinstance(source, LaggingSource) else 0
-        except (NotFound, Unavailable):
+        except NotFound, Unavailable:
             return None
         finally:
             await source.close()

@@ -87,7 +87,7 @@ class Walk:
         self._version: str | None = None
         self._lost = 0
 
-    async def batches(self) -> AsyncGenerator[Batch, None]:
+    async def batches(self) -> AsyncGenerator[Batch]:
         """Yield all batches of the range, in order."""
         readers, share = self._env.levels.of(Gauge.OPEN_READERS), lambda: 1
         readers.add(share)

@@ -15,7 +15,7 @@ OF_A_COMMAND = Patience(limit_ms=120_000, outwaits_outages=True)
 
 def written_batches(
     log: Log, begin: int, end: int, patience: Patience = OF_A_COMMAND
-) -> AsyncGenerator[Batch, None]:
+) -> AsyncGenerator[Batch]:
     """Return the batches of the range. Close the result after use.
 
     Raises: Unavailable: the patience has run out. Otherwise as ``BatchReader``.

@@ -159,6 +159,6 @@ def _is_lock_of(fd: int, path: Path) -> bool:
 def _read_kept(workspace: Path) -> KeptSnapshot | None:
     try:
         index = decode_index((workspace / INDEX).read_bytes(), where=str(workspace))
-    except (OSError, Corrupt, InvalidRequest):
+    except OSError, Corrupt, InvalidRequest:
         return None
     return KeptSnapshot(Tree(workspace / FILES, index.folders, index.files), index, [])

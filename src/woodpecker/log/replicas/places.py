@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from woodpecker.errors import NotFound, NotWritten
 from woodpecker.log.environment import Environment
@@ -13,8 +13,6 @@ from woodpecker.log.replicas import snapshot_leftovers
 from woodpecker.log.rules.disk_space import Copy, may_copy
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.storage.base import Buffer
-
-T = TypeVar("T")
 
 Run = Callable[[Coroutine[Any, Any, Any]], Awaitable[Any]]
 """Runs a call of a log's client on the event loop that this client belongs to."""
@@ -47,7 +45,7 @@ class Place(Protocol):
         """Delete the objects of a failed save, unless the service does that. Raises: nothing."""
 
 
-async def run_here(work: Coroutine[Any, Any, T]) -> T:
+async def run_here[T](work: Coroutine[Any, Any, T]) -> T:
     """The ``Run`` for a log whose client belongs to the replica's own event loop."""
     return await work
 

@@ -208,7 +208,7 @@ class Replica(BaseReplica):
                         self._wake()
                         return
                 refused.add(seq)
-        except (Corrupt, OutOfRange):
+        except Corrupt, OutOfRange:
             self._check_loaded()
             raise
         finally:

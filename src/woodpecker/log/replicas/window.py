@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.base.runtime.thread_starts import in_thread
-
-T = TypeVar("T")
 
 WINDOW_BYTES = 64 << 20
 INLINE_BYTES = 128 << 10  # less work than this is done sooner than a thread is woken
@@ -22,7 +20,7 @@ def has_threads() -> bool:
     return bool(getattr(asyncio.get_running_loop(), "has_threads", True))
 
 
-async def off_loop(work: Callable[[], T], size_bytes: int | None = None) -> T:
+async def off_loop[T](work: Callable[[], T], size_bytes: int | None = None) -> T:
     """Do some work in a thread, unless it moves only a few bytes.
 
     Cancellation: it waits for the work, whose files the caller is about to close or delete.

@@ -104,7 +104,7 @@ class TcpOutbox:
         parts = self._parts if is_few else list(islice(self._parts, PARTS_AT_ONCE))
         try:
             sent = os.writev(self._socket, parts)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             sent = 0
         except OSError as error:
             self.close()

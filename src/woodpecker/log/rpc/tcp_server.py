@@ -207,7 +207,7 @@ class TcpServer:
         except ssl.SSLError as error:
             self.refusals.add(host, f"TLS: {error.reason or error}")
             connection.stream.abort("no hello")
-        except (TimeoutError, OSError):  # the peer has not authenticated
+        except TimeoutError, OSError:  # the peer has not authenticated
             connection.stream.abort("no hello")
         except BaseException:
             connection.stream.abort("the node closed the connection")

@@ -24,14 +24,11 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 from enum import Enum
-from typing import TypeVar
 
 from woodpecker.base.amounts import seconds_in
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Corrupt, InvalidRequest, OutOfRange
 from woodpecker.log.rules.manifest import Manifest, Segment
-
-T = TypeVar("T")
 
 MAX_SEQ = (1 << 63) - 1
 MAX_PAUSE_MS = 1_000  # the default for the longest pause between two polls
@@ -215,7 +212,7 @@ Spot = AtSeq | BeforeTail | AtTime | Earliest
 EndSpot = AtSeq | BeforeTail | AtTime
 
 
-def absolute(position: T, now_us: int) -> T | datetime:
+def absolute[T](position: T, now_us: int) -> T | datetime:
     """Turn a timedelta or a duration such as "1h" into the time that long ago, whatever its sign.
 
     Any other start or end of a range is returned unchanged.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
-from typing import TypeVar
 
 from woodpecker.base.host.memory import READ_AHEAD, Loan
 from woodpecker.base.runtime.prefetch import PrefetchLoad, Width, closing, in_width
@@ -16,8 +15,6 @@ from woodpecker.log.rules.window import (
     Window,
     after_request,
 )
-
-T = TypeVar("T")
 
 
 class ReadAhead:
@@ -35,7 +32,7 @@ class ReadAhead:
         """Whether the window has already grown, so that the reader can skip the slow start."""
         return self._window.slots > USUAL_SLOTS
 
-    async def in_order(
+    async def in_order[T](
         self, loads: Iterable[PrefetchLoad[T]], size_of: Callable[[T], int] | None = None
     ) -> AsyncIterator[T]:
         """Yield the results of ``loads`` in their order, as ``prefetch.in_order`` does.

@@ -23,7 +23,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import obstore
 
@@ -67,7 +67,6 @@ DAMAGED_TRIES = 3
 DRAIN_MS = 20.0
 EXIT_PAUSE_S = 0.02
 
-T = TypeVar("T")
 
 _log = logging.getLogger("woodpecker.storage")
 
@@ -301,7 +300,7 @@ class CloudObjectStore:
                 raise self._map_write(error, key, session, etag=etag) from error
         return self._etag(result["e_tag"], result["version"])
 
-    async def _with_checksum(self, key: str, put: Callable[[CloudSession], Awaitable[T]]) -> T:
+    async def _with_checksum[T](self, key: str, put: Callable[[CloudSession], Awaitable[T]]) -> T:
         """Write with a checksum, or without one if the bucket takes none [C1041]."""
         # Probes go without, so they reveal Object Lock before a multipart upload is refused for it.
         if not self._sends_crc or key.startswith("probe/"):
@@ -320,7 +319,7 @@ class CloudObjectStore:
             self._has_taken_crc = self._session.is_let_in = True
         return result
 
-    async def _undamaged(self, key: str, put: Callable[[], Awaitable[T]]) -> T:
+    async def _undamaged[T](self, key: str, put: Callable[[], Awaitable[T]]) -> T:
         """Repeat a write that the bucket refuses for its digest, and has therefore not stored."""
         for _ in range(DAMAGED_TRIES - 1):
             try:
@@ -510,7 +509,7 @@ class CloudObjectStore:
 
     # ------------------------------------------------------------------------------------ plumbing
 
-    async def _retried(
+    async def _retried[T](
         self,
         request: BucketRequest,
         call: Callable[[cloud_config.SdkStore], Awaitable[T]],

@@ -11,7 +11,7 @@ import asyncio
 import math
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable
-from typing import Literal, TypeVar
+from typing import Literal
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import delay_ms
@@ -36,7 +36,6 @@ PART_LIMIT_FACTOR = 2
 SLOW_UPLOADS_MS = 3_600_000.0
 
 Operation = Literal["read", "write", "list", "delete"]
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -108,7 +107,7 @@ class RequestPolicy:
         self._failed_writes: dict[str, BucketRequest] = {}
         self._slow_uploads_until_ms = -math.inf
 
-    async def send(
+    async def send[T](
         self,
         request: BucketRequest,
         attempt: Callable[[], Awaitable[T]],
@@ -125,7 +124,7 @@ class RequestPolicy:
                 if request.failures >= TRIES or not may_repeat(error):
                     raise
 
-    async def write(self, key: str, size_bytes: int, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def write[T](self, key: str, size_bytes: int, attempt: Callable[[], Awaitable[T]]) -> T:
         """Send a conditional write. Only a 429 is repeated, because it proves that nothing changed.
 
         Raises: as ``send``.
@@ -161,7 +160,7 @@ class RequestPolicy:
         assert request.timer is not None
         request.timer.reschedule(asyncio.get_running_loop().time() + self._limit_ms(request) / 1000)
 
-    async def _try(self, request: BucketRequest, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _try[T](self, request: BucketRequest, attempt: Callable[[], Awaitable[T]]) -> T:
         clock, traffic = self._runtime.monotonic_ms, self._traffic_of(request)
         if request.not_before_ms is not None:
             await self._runtime.sleep_ms(max(0.0, request.not_before_ms - clock()))
@@ -191,17 +190,15 @@ class RequestPolicy:
         finally:
             traffic.leave()
 
-    async def _within_limit(self, request: BucketRequest, attempt: Callable[[], Awaitable[T]]) -> T:
-        task = asyncio.current_task()
-        assert task is not None
-        cancellations = task.cancelling()
+    async def _within_limit[T](
+        self, request: BucketRequest, attempt: Callable[[], Awaitable[T]]
+    ) -> T:
         timer = request.timer = asyncio.timeout(self._limit_ms(request) / 1000)
         try:
             async with timer:
                 return await attempt()
-        except (TimeoutError, asyncio.CancelledError):
-            # Before Python 3.11.3, a timeout in the cleanup of a cancelled task is a CancelledError.
-            if not timer.expired() or task.cancelling() > cancellations:
+        except TimeoutError:
+            if not timer.expired():
                 raise
             text = f"the request timed out after {self._limit_ms(request):.0f} ms"
             request.timeouts += 1

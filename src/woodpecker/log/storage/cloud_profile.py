@@ -116,7 +116,7 @@ def _sections(variable: str, env: Mapping[str, str]) -> _Sections:
     parser = configparser.ConfigParser(interpolation=None, default_section="\0none")
     try:
         parser.read_string(decode_text(read_small(path, str(path), 16), str(path)))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     except OSError as error:
         # Services often run with a home that they cannot enter, and which holds nothing of theirs.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
 
 from woodpecker.base.runtime.forks import keep_after_fork
 from woodpecker.base.runtime.runtime import Runtime
@@ -13,8 +12,6 @@ from woodpecker.log.storage.checksums import Checksum
 from woodpecker.log.storage.url import StoreSettings
 
 RENEW_PAUSE_MS = 1_000.0  # files that were read a moment ago are not read again
-
-T = TypeVar("T")
 
 
 class CloudSession:
@@ -61,7 +58,7 @@ class CloudSession:
         """What is needed to explain a failure of the credentials."""
         return cloud_errors.Login(is_let_in=self.is_let_in, has_keys=self._has_keys)
 
-    async def send(self, request: Callable[[cloud_config.SdkStore], Awaitable[T]]) -> T:
+    async def send[T](self, request: Callable[[cloud_config.SdkStore], Awaitable[T]]) -> T:
         """Make one request. Repeat it once for new credentials, and once to add a checksum."""
         repeated: tuple[bool, ...] = ()
         while True:

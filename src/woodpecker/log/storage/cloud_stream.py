@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import obstore
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.log.storage.base import Buffer, WideStream
 from woodpecker.log.storage.cloud_errors import SDK_ERRORS
@@ -101,7 +102,7 @@ class Upload:
             async for buffer in rest:
                 size += await self._hand_over(kept(buffer), sending)
             await self._hand_over(None, sending)
-            await asyncio.shield(sending)
+            await share_of(sending)
         except BaseException:
             await self._abandon(sending)
             raise
@@ -127,7 +128,7 @@ class Upload:
         while not self._queue.empty():
             self._queue.get_nowait()
         self._queue.put_nowait(None)
-        await asyncio.gather(asyncio.shield(sending), return_exceptions=True)
+        await asyncio.gather(share_of(sending), return_exceptions=True)
 
     async def _feed(self) -> AsyncIterator[Buffer]:
         while (part := await self._queue.get()) is not None:

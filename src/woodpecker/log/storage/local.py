@@ -19,7 +19,6 @@ import stat
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from woodpecker.base.host.directories import sync_directory
 from woodpecker.base.host.syncs import sync_file
@@ -51,8 +50,6 @@ PAGE_OBJECTS = 1000
 # where the readers at a log's tail find them.
 LARGE_BYTES = 5 << 20
 DIRECT_READ_BYTES = 128 << 10
-
-T = TypeVar("T")
 
 
 class LocalObjectStore:
@@ -255,7 +252,7 @@ class LocalObjectStore:
     ) -> tuple[Buffer, ObjectInfo]:
         try:
             return self._mount.look_up(partial(self._read_file, key, start, length), path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             raise NotFound(f"{self.url}: no object {key}") from None
 
     def _read_file(
@@ -290,7 +287,7 @@ class LocalObjectStore:
             return None if version is None or deleted else _record_info(key, version)
         try:
             status = status_of(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         if not stat.S_ISREG(status.st_mode):
             return None
@@ -337,7 +334,7 @@ class LocalObjectStore:
 
     # ---------------------------------------------------------------------------------- plumbing
 
-    async def _read(self, what: str, work: Callable[[], T]) -> T:
+    async def _read[T](self, what: str, work: Callable[[], T]) -> T:
         try:
             return await self._pool.run(self._mount.checked(work, writes=False))
         except OutcomeUnknown as error:  # from the time limit, or from settling what was read
@@ -345,7 +342,7 @@ class LocalObjectStore:
         except OSError as error:
             raise files.translate(error, f"{self.url}: {what}") from error
 
-    async def _write(self, key: str, work: Callable[[], T]) -> T:
+    async def _write[T](self, key: str, work: Callable[[], T]) -> T:
         if self._read_only:
             raise InvalidRequest(f"{self.url} is opened read-only; {key} was not written")
         try:
@@ -390,14 +387,14 @@ class LocalObjectStore:
         except OutcomeUnknown as error:
             raise Unconfirmed(str(error)) from error
 
-    async def _write_scratch(self, key: str, work: Callable[[], T]) -> T:
+    async def _write_scratch[T](self, key: str, work: Callable[[], T]) -> T:
         """Run work that touches only temporary files, so that it is harmless if it ends late."""
         try:
             return await self._write(key, work)
         except OutcomeUnknown as error:
             raise Unavailable(str(error)) from error
 
-    def _with_reserve(self, work: Callable[[], T]) -> Callable[[], T]:
+    def _with_reserve[T](self, work: Callable[[], T]) -> Callable[[], T]:
         return work if self._reserve is None else partial(self._reserve.lend_to, work)
 
     def _stamp(self) -> tuple[str, int]:
@@ -413,7 +410,7 @@ def _delete_plain(mount: Mount, root: str, paths: Sequence[str]) -> None:
     for path in paths:
         try:
             mount.look_up(_delete_file, path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         directories[os.path.dirname(path)] = None
     for directory in directories:

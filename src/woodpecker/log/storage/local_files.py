@@ -317,7 +317,7 @@ def _sorted_children(
     begin_step()
     try:
         entries = mount.entries(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     children = set()
     for entry in entries:

@@ -18,7 +18,6 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar
 
 from woodpecker.base.host import filesystems
 from woodpecker.base.runtime.file_pool import begin_step
@@ -27,10 +26,8 @@ from woodpecker.errors import InvalidRequest
 STALE_TRIES = 5
 ENTRIES_PER_STEP = 1000
 
-T = TypeVar("T")
 
-
-def look_up(call: Callable[[str], T], path: str) -> T:
+def look_up[T](call: Callable[[str], T], path: str) -> T:
     """Return ``call(path)``, which is repeated if its failure may stem from a cache.
 
     Raises: FileNotFoundError: the name is absent on the server too. Any other OSError of ``call``.
@@ -46,12 +43,12 @@ def exists(path: str | Path) -> bool:
     """Return whether a name exists, even if another machine has only just created it."""
     try:
         look_up(os.stat, os.path.abspath(path))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     return True
 
 
-def _reopening(call: Callable[[str], T], path: str) -> T:
+def _reopening[T](call: Callable[[str], T], path: str) -> T:
     """Start again from the name if another machine deletes or replaces the open file."""
     for _ in range(STALE_TRIES):
         try:
@@ -82,18 +79,18 @@ class Mount:
         self.is_nfs3 = False
         self.may_bypass_cache = False
 
-    def checked(self, work: Callable[[], T], *, writes: bool) -> Callable[[], T]:
+    def checked[T](self, work: Callable[[], T], *, writes: bool) -> Callable[[], T]:
         """Wrap work so that it raises InvalidRequest where it is unsafe. Wrapping never blocks."""
         return work if self.is_local else partial(self._run, work, writes=writes)
 
-    def _run(self, work: Callable[[], T], *, writes: bool) -> T:
+    def _run[T](self, work: Callable[[], T], *, writes: bool) -> T:
         if not self._is_known:
             self._examine()
         if writes and self._why_unsafe:
             raise InvalidRequest(f"{self._root} cannot be written: {self._why_unsafe}")
         return work()
 
-    def look_up(self, call: Callable[[str], T], path: str) -> T:
+    def look_up[T](self, call: Callable[[str], T], path: str) -> T:
         """Return ``call(path)``. Every call that concludes something from a missing name uses this."""
         return call(path) if self.is_local else look_up(call, path)
 

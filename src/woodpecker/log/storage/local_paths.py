@@ -82,7 +82,7 @@ class KeyPaths:
                 name.removesuffix(RECORD_SUFFIX)
                 for name in self._mount.look_up(os.listdir, directory)
             ]
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return {}
         found = {
             name.lower(): name

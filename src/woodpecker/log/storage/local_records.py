@@ -185,7 +185,7 @@ def _read_plain(mount: Mount, path: str) -> Version | None:
 
     try:
         return mount.look_up(read, path.removesuffix(RECORD_SUFFIX))
-    except (FileNotFoundError, IsADirectoryError):
+    except FileNotFoundError, IsADirectoryError:
         return None
 
 

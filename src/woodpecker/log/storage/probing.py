@@ -69,9 +69,9 @@ class _Probe:
                 if etag is None:
                     return await self._store.create(self._key, data)
                 return await self._store.replace(self._key, data, etag=etag)
-            except (AlreadyExists, Conflict):
+            except AlreadyExists, Conflict:
                 return await self._etag_if_holds(data) if backoff.failures else None
-            except (OutcomeUnknown, Unavailable):
+            except OutcomeUnknown, Unavailable:
                 if backoff.failures + 1 == TRIES or backoff.is_overdue():
                     raise
                 await backoff.pause()

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterable
 from contextlib import suppress
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import AlreadyExists, Conflict, OutcomeUnknown, Unavailable, WoodpeckerError
@@ -18,8 +17,6 @@ from woodpecker.log.storage.base import ObjectStore
 # Each key has only two writers, because SeaweedFS makes each further one wait another second.
 PAIRS = 8
 BODY_BYTES = 4 << 10
-
-T = TypeVar("T")
 
 
 async def race_writes(store: ObjectStore, runtime: Runtime, *, swaps: bool) -> str | None:
@@ -66,7 +63,7 @@ async def race_writes(store: ObjectStore, runtime: Runtime, *, swaps: bool) -> s
     return None
 
 
-async def _definite(writes: Iterable[Awaitable[T]]) -> list[T]:
+async def _definite[T](writes: Iterable[Awaitable[T]]) -> list[T]:
     """Run writes together, and return the results of those that got a definite answer."""
     outcomes = await asyncio.gather(*writes, return_exceptions=True)
     results = [result for result in outcomes if not isinstance(result, BaseException)]

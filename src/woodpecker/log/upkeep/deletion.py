@@ -182,7 +182,7 @@ async def _bury(env: Environment, manifest: Manifest, *, force: bool) -> None:
             now_ms = env.runtime.now_us() // 1000
             await env.catalog.change(name, BuryLog(owner=owner, now_ms=now_ms, forced=force))
             await _tell_holders(env, taken)
-        except (Fenced, NotFound):
+        except Fenced, NotFound:
             now = (await env.catalog.load(name)).manifest
             is_buried = now is None or any(grave.log_id == log_id for grave in now.graves)
             if not is_buried and attempt < TAKE_OVER_TRIES:

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from woodpecker.errors import Corrupt, NotFound, Unavailable
 from woodpecker.log.environment import Environment
 from woodpecker.log.rules.manifest import Manifest
 
-T = TypeVar("T")
 
-
-async def on_kept(
+async def on_kept[T](
     env: Environment, manifest: Manifest, work: Callable[[Manifest], Awaitable[T]]
 ) -> T:
     """Run ``work`` on ``manifest``, and retry with a newer manifest if data has disappeared.

@@ -253,7 +253,7 @@ async def _drop_blocks(env: Environment, manifest: Manifest, segment: Segment) -
     store = env.store_of(manifest, segment)
     try:
         await store.drop(ref, keep_fence=True)
-    except (Unavailable, OutcomeUnknown):
+    except Unavailable, OutcomeUnknown:
         if not store.finds_leftovers:
             raise
         # The file is on another host, or the nodes are unreachable.

@@ -9,6 +9,7 @@ from copy import copy
 from functools import partial
 
 from woodpecker.base.host.memory import Loan
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.errors import Closed, Fenced, LogEnded, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats.block import Block, BlockHeader, PackedBlock
@@ -390,7 +391,7 @@ class GroupCommitter:
         while self._in_flight and self.error is None:
             if self._drained is None:
                 self._drained = self.loop.create_future()
-            await asyncio.shield(self._drained)
+            await share_of(self._drained)
 
     def strand(self) -> Sequence[InFlight]:
         """Ignore all further results of the blocks in flight, and return these blocks.

@@ -7,6 +7,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, takewhile
+from typing import cast
 
 from msgspec import field, structs
 
@@ -290,7 +291,7 @@ class AppendQueue:
                 draft.attach(future, 0)
         if draft is None:
             assert future is not None
-            marks = [*map(BatchMark, accumulate(counts, initial=0), counts, columns)]
+            marks = [*map(BatchMark, accumulate(counts, initial=0), counts, columns, strict=False)]
             draft = Pending(
                 self._next_seq, [*payloads], payload_bytes, None if headers is None else [*headers], stamps, marks,
                 first_ms=self._now_ms(), before_us=before_us, futures=[future], results=[0],
@@ -300,7 +301,7 @@ class AppendQueue:
         else:
             firsts = accumulate(counts, initial=len(draft.payloads))
             self._add_columns(draft, count, headers, stamps)
-            draft.batches += map(BatchMark, firsts, counts, columns)
+            draft.batches += map(BatchMark, firsts, counts, columns, strict=False)
             draft.payloads += payloads
             draft.payload_bytes += payload_bytes
             draft.queued_bytes += size_bytes
@@ -486,7 +487,7 @@ def as_payload(value: object) -> bytes:
             raise InvalidRequest("a payload must be bytes-like, not str: encode it first")
         try:
             value = bytes(memoryview(value))  # type: ignore[arg-type]
-        except (TypeError, BufferError, ValueError):
+        except TypeError, BufferError, ValueError:
             raise InvalidRequest(
                 f"a payload must be bytes-like, not {type(value).__name__}"
             ) from None
@@ -512,7 +513,7 @@ def columns_of(
     if kinds <= {bytes}:
         size = sum(map(len, entries))
         if size <= MAX_PAYLOAD_BYTES or max(map(len, entries)) <= MAX_PAYLOAD_BYTES:
-            return list(entries), size, None, None
+            return cast("list[bytes]", list(entries)), size, None, None
     if Entry not in kinds:
         payloads = [as_payload(payload) for payload in entries]
         return payloads, sum(map(len, payloads)), None, None

@@ -16,6 +16,7 @@ from typing import Any
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.prefetch import closing
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait, mark_error_seen
 from woodpecker.errors import Corrupt, Fenced, NotFound, Unavailable
 from woodpecker.log.environment import Environment
@@ -391,7 +392,7 @@ class SegmentChain:
         store = self._env.store_of(self._manifest, segment)
         try:
             return await store.recover(ref, token=self.owner.token)
-        except (NotFound, Corrupt):
+        except NotFound, Corrupt:
             # A later opener may have caused the missing or unexpected data. If so, raise Fenced
             # instead.
             await self.confirm()
@@ -645,13 +646,13 @@ class OwnershipCheck:
         """Return the result of a read that starts after this call, even after ``close``."""
         under_way = self._read
         if under_way is not None and not under_way.done():
-            await asyncio.gather(asyncio.shield(under_way), return_exceptions=True)
+            await asyncio.gather(share_of(under_way), return_exceptions=True)
         if not self._is_closed:
             if self._read is under_way:
                 self.begin()
             assert self._read is not None
             try:
-                return await asyncio.shield(self._read)
+                return await share_of(self._read)
             except asyncio.CancelledError:
                 caller = asyncio.current_task()
                 if not self._is_closed or (caller is not None and caller.cancelling()):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from woodpecker.errors import (
     Closed,
@@ -21,10 +20,8 @@ from woodpecker.log.rules import standby
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.standby import Step, Watch
 
-T = TypeVar("T")
 
-
-async def open_when_free(
+async def open_when_free[T](
     env: Environment, name: str, log_id: str, take_over: Callable[[int], Awaitable[T]]
 ) -> T:
     """Wait without a time limit, and return the result of ``take_over``.

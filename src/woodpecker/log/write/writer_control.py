@@ -8,6 +8,7 @@ from copy import copy
 from typing import Self
 
 from woodpecker.base.runtime.senders import closing_after
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.errors import (
     Closed,
     InvalidRequest,
@@ -187,7 +188,7 @@ class WriterControl:
         if self._foreign is not None:
             return  # the tasks, sockets and segment belong to the parent process
         if self._closed is not None:
-            await asyncio.shield(self._closed)
+            await share_of(self._closed)
             return
         self._closed = self._committer.loop.create_future()
         closed = Closed(f"log {self.name!r}: this writer is closed; open a new one")

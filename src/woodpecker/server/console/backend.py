@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from prometheus_client import CollectorRegistry
 
@@ -13,6 +13,7 @@ from woodpecker.app.streaming import access_of
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Scheduler
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.security.credentials import Access
 from woodpecker.log.client import Client
 from woodpecker.server.console.decoding import Decoding
@@ -30,9 +31,6 @@ IDLE_MS = 30_000.0  # Disconnect from the service after this long without a requ
 READ_ONLY = (
     "this console is read-only: start the service with --console write, or use the command line"
 )
-
-Reply = TypeVar("Reply")
-Found = TypeVar("Found")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,12 +111,14 @@ class Backend:
             if not self._users and self._client is not None:
                 self._leave_later()
 
-    async def ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
+    async def ask[Reply](
+        self, request: Request[Reply], what: str, *, changes: bool = False
+    ) -> Reply:
         """Send a request to the coordinator. Raises: as ``calls.ask_coordinator``."""
         async with self.service() as client:
             return await ask_coordinator(client.environment, request, what, changes=changes)
 
-    async def shared(
+    async def shared[Found](
         self, name: str, for_ms: float, work: Callable[[], Coroutine[Any, Any, Found]]
     ) -> Found:
         """Return the result of ``work``, cached for ``for_ms`` and shared by concurrent callers."""
@@ -130,7 +130,7 @@ class Backend:
             self._shared = {k: v for k, v in known if now_ms < v[0] or not v[1].done()}
             task = self.runtime.spawn(work(), f"look at {name}")
             self._shared[name] = now_ms + for_ms, task
-        found: Found = await asyncio.shield(task)
+        found: Found = await share_of(task)
         return found
 
     async def cluster(self) -> ClusterState:

@@ -364,7 +364,7 @@ class LiveTail:
         try:
             async with asyncio.timeout(CATCH_UP_S):
                 await self._collect(end="tail")
-        except (TimeoutError, OutOfRange):
+        except TimeoutError, OutOfRange:
             self._positions, self._has_gap = {}, True
             self._needed = self._channel.partitions
 

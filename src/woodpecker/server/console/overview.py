@@ -164,7 +164,7 @@ async def _despite_outage(state: ClusterState, text: str = NO_STORE) -> AsyncIte
     try:
         async with asyncio.timeout(OUTAGE_S if has_problem else None):
             yield missing
-    except (WoodpeckerError, TimeoutError):
+    except WoodpeckerError, TimeoutError:
         if not has_problem:
             raise
         missing.append(Need(level=NOTICE, text=text, command="woodpecker doctor"))

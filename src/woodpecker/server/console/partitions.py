@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, Unavailable
@@ -20,8 +19,6 @@ from woodpecker.streaming.requests import GetReadPoint, ReadPoint
 
 AT_ONCE = 32
 WAIT_S = 8.0
-
-Found = TypeVar("Found")
 
 
 class Partition(Answer):
@@ -105,7 +102,7 @@ async def read_point_of(backend: Backend, part: Channel) -> ReadPoint:
         return await ask_owner(client.environment, part.pchannel, request, what)
 
 
-async def gather_some(
+async def gather_some[Found](
     runtime: Runtime, work: Callable[[int], Awaitable[Found]], numbers: Iterable[int], wait_s: float
 ) -> dict[int, Found]:
     """Run ``work`` for each number, a few at a time, and return the results that arrive in time.

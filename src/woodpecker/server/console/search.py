@@ -318,8 +318,8 @@ async def _look_ahead(
 
 
 async def _before(
-    tick: int | None, batches: AsyncGenerator[list[Message], None]
-) -> AsyncGenerator[list[Message], None]:
+    tick: int | None, batches: AsyncGenerator[list[Message]]
+) -> AsyncGenerator[list[Message]]:
     """End a partition's batches at a tick. A consumer with that end might wait for it to come."""
     async with aclosing(batches):
         async for batch in batches:
@@ -331,7 +331,7 @@ async def _before(
 
 async def _batches(
     runtime: Runtime, part: Channel, start: str, point: ReadPoint, credit_bytes: int | None
-) -> AsyncGenerator[list[Message], None]:
+) -> AsyncGenerator[list[Message]]:
     """Yield a partition's batches from ``start`` up to its end or its first open transaction."""
     position = start_of(start, "from")
     end = point.position if point.stable is None else point.stable

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import cache
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from urllib.parse import parse_qsl, unquote
 
 import msgspec
@@ -81,7 +81,6 @@ STATUS: tuple[tuple[type[WoodpeckerError], int], ...] = (
     (Unavailable, 503),
 )
 
-T = TypeVar("T")
 _log = logging.getLogger("woodpecker.http")
 
 
@@ -156,7 +155,7 @@ class Console:
                 return _json(self._run(visit.work(), changes=visit.changes))
         raise NotFound(f"{request.method} {request.path} is not a route: see {ROOT}/openapi.json")
 
-    def _run(self, work: Coroutine[Any, Any, T], *, changes: bool = False) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T], *, changes: bool = False) -> T:
         """Run ``work`` on the event loop. Raises: its error, or Unavailable if it takes too long."""
         try:
             future = asyncio.run_coroutine_threadsafe(work, self._loop)

@@ -38,7 +38,7 @@ async def quota_notice(backend: Backend, channel: Channel) -> str:
     try:
         async with asyncio.timeout(RULES_S):
             rules = await backend.rules()
-    except (TimeoutError, WoodpeckerError):
+    except TimeoutError, WoodpeckerError:
         return ""
     limits = {
         f"the quota {names!r} to {quota.read_bytes_s:,} bytes/s": None

@@ -56,7 +56,7 @@ async def _open_at(access: Access, addresses: Sequence[str]) -> str:
             admin = AdminClient(dialer, remote, runtime, TRY_S)
             stack.push_async_callback(admin.close)
             await admin.ask(ListChannels(limit=1), "look around")
-    except (WoodpeckerError, TimeoutError):
+    except WoodpeckerError, TimeoutError:
         return ""
     return remote[0]
 

@@ -212,7 +212,7 @@ class Joining:
                 return Answer.ANOTHER
             is_ours = await self._proofs.has_our_store(endpoint)
             return Answer.ITSELF if is_ours else Answer.ANOTHER
-        except (Refused, TimeoutError, WoodpeckerError):
+        except Refused, TimeoutError, WoodpeckerError:
             return Answer.SILENT
         finally:
             stream.cut()
@@ -289,7 +289,7 @@ async def _probe_tcp(address: str) -> Answer | None:
         writer.close()
     except ConnectionRefusedError:
         return Answer.REFUSED
-    except (OSError, TimeoutError, InvalidRequest):
+    except OSError, TimeoutError, InvalidRequest:
         return Answer.SILENT
     return None
 

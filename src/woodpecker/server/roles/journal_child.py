@@ -82,6 +82,6 @@ def _why_not_ready(address: str) -> str:
         except HTTPError as refusal:
             with refusal:
                 return refusal.read().decode(errors="replace").strip()
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return SILENT
     return ""

@@ -216,8 +216,11 @@ class JournalRole:
         journal = self._joining.journal
         return "" if journal is None else journal.waits_for
 
-    status = JoiningRole.status
-    collector = JoiningRole.collector
+    def status(self) -> dict[str, Any]:
+        return {}
+
+    def collector(self, status: dict[str, Any]) -> Collector:
+        return CollectorRegistry()
 
 
 class MemberProcess(process.Process[Ready]):

@@ -188,7 +188,7 @@ def _ask(address: str, scheme: str) -> Peer | None:
             url, timeout_s=ANSWER_MS / 1000, tls=tls if scheme == "https" else None
         ) as reply:
             return msgspec.json.decode(reply.read(MOST_STATUS_BYTES), type=Peer)
-    except (OSError, HTTPException, msgspec.DecodeError):
+    except OSError, HTTPException, msgspec.DecodeError:
         return None
 
 

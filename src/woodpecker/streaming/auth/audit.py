@@ -14,6 +14,7 @@ from dataclasses import replace
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.client import Client
@@ -81,7 +82,7 @@ class AuditLog:
         if self._task is not None:
             with suppress(TimeoutError):
                 async with asyncio.timeout(CLOSE_S):
-                    await asyncio.shield(self._task)
+                    await share_of(self._task)
         self._is_closed = True
         await cancel_and_wait(self._task)
         if self._writer is not None:

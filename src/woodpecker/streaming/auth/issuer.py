@@ -8,7 +8,7 @@ from base64 import b64encode
 from dataclasses import field
 from http.client import HTTPException
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.error import HTTPError, URLError
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import Request, getproxies, proxy_bypass, url2pathname
@@ -31,8 +31,6 @@ NO_PROXY = "off"
 # Kubernetes serves its keys only with the second type.
 _HEADERS = {"Accept": "application/json, application/jwk-set+json", "User-Agent": "woodpecker"}
 _TOKEN = re.compile("[!-~]+")
-
-T = TypeVar("T")
 
 
 class _Discovery(msgspec.Struct):
@@ -103,7 +101,7 @@ def _keys_in_file(issuer: IssuerSettings) -> list[dict[str, Any]]:
         raise InvalidRequest(f"{name} must name a file by its whole path, as in file:///etc/keys")
     try:
         return msgspec.json.decode(_text_of(url2pathname(path), name), type=_KeySet).keys
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         raise InvalidRequest(f"{name}={issuer.jwks_url} must hold a JSON Web Key Set") from None
 
 
@@ -151,10 +149,10 @@ class _Requests:
         self._token = fetch_token(issuer)
         self._usual_proxy = "" if issuer.proxy else getproxies().get("https", "")
 
-    def get(self, url: str, kind: type[T], what: str) -> T:
+    def get[T](self, url: str, kind: type[T], what: str) -> T:
         try:
             return msgspec.json.decode(self._by_any_route(url), type=kind)
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeError, RecursionError:
             raise Unavailable(f"{url.partition('?')[0]} did not respond with {what}") from None
 
     def _by_any_route(self, url: str) -> bytes:
@@ -192,7 +190,7 @@ class _Requests:
             advice = f": if it needs a login, check {self._issuer.setting('jwks_token_file')}"
             text = f"{shown} answered with status {error.code}"
             raise Unavailable(text + advice * (error.code in (401, 403))) from None
-        except (HTTPException, UnicodeError):
+        except HTTPException, UnicodeError:
             raise Unavailable(f"{shown} did not respond in HTTP") from None
         except OSError as error:
             raise self._failure(shown, error) from None
@@ -251,7 +249,7 @@ def tls_context(issuer: IssuerSettings) -> ssl.SSLContext:
     ca, name = issuer.ca, issuer.setting("ca")
     if not ca:
         return ssl.create_default_context()
-    # From Python 3.13 on, the default context demands extensions that many private CAs lack.
+    # The default context demands extensions that many private CAs lack.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         with openssl_file(expanded(ca), name, CERTIFICATE) as file:

@@ -46,7 +46,7 @@ def named_issuers(text: str | None) -> dict[str, dict[str, str]]:
     """Parse ``oauth_issuers`` into the complete settings of each issuer."""
     try:
         tables = json.loads(text or "{}", object_pairs_hook=_without_repeats)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         tables = None
     if not isinstance(tables, dict) or not all(
         isinstance(table, dict) for table in tables.values()

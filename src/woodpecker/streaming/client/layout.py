@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from woodpecker.base.runtime.runtime import Runtime
@@ -42,8 +42,6 @@ from woodpecker.streaming.requests import (
     Request,
     ScopeSubscription,
 )
-
-Reply = TypeVar("Reply")
 
 REFRESHES_AT_ONCE = 64
 # After a reconnection, only so many idle handles are checked before their next call.
@@ -140,7 +138,9 @@ class Layout:
         """Ask the leader of a partition how far it has acknowledged. Raises: as ``current``."""
         return await read_point(self._env, info)
 
-    async def ask_leader(self, info: ChannelInfo, request: Request[Reply], what: str) -> Reply:
+    async def ask_leader[Reply](
+        self, info: ChannelInfo, request: Request[Reply], what: str
+    ) -> Reply:
         """Send a request that changes nothing to a partition's leader. Raises: as ``current``."""
         return await ask_owner(self._env, info.pchannel, request, f"{what} of {info.name!r}")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
 from reprlib import repr as brief
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, cast, overload
 
 from msgspec import Struct
 
@@ -35,8 +35,6 @@ MESSAGE_OVERHEAD_BYTES = 64  # what a queued message costs besides its bytes, ab
 MOST_PAIRS, FILTER_MAX_BYTES = 25_000, 32 << 20
 PLAIN = frozenset({bytes})
 _BYTES_LIKE = (bytes, bytearray, memoryview)
-
-T = TypeVar("T")
 
 
 class Tick(int):
@@ -86,7 +84,7 @@ class PropertyDict(dict[bytes, bytes]):
     @overload
     def get(self, name: Text, default: None = None, /) -> bytes | None: ...
     @overload
-    def get(self, name: Text, default: T, /) -> bytes | T: ...
+    def get[T](self, name: Text, default: T, /) -> bytes | T: ...
     def get(self, name: Text, default: object = None, /) -> object:
         """Return the value of a property, or ``default``."""
         return super().get(_as_name(name), default)

@@ -177,12 +177,12 @@ async def _has_left(standing: SubscriptionAdmin, cursor: CursorState, position: 
     """Whether a message between the two is still to come to it."""
     try:
         return await standing.has_between(cursor, position)
-    except (OutOfRange, Corrupt):
+    except OutOfRange, Corrupt:
         return True
 
 
 async def _move(standing: SubscriptionAdmin, cursor: CursorState, position: Position) -> None:
     try:
         await standing.commit(cursor, position)
-    except (Fenced, NotFound):  # taken over, or deleted, meanwhile: whoever did it sees to it
+    except Fenced, NotFound:  # taken over, or deleted, meanwhile: whoever did it sees to it
         return

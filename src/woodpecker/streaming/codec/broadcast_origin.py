@@ -52,7 +52,7 @@ def origin_in(properties: Properties, offset: int | None) -> BroadcastOrigin | N
         return None
     try:
         stored = _decode(properties[0][1])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return None  # Versions up to 0.5.0 stored whatever a producer sent.
     if stored.offset != offset:
         return None

@@ -176,7 +176,7 @@ def check_records(data: bytes, head: BatchHead) -> tuple[bool, int]:
             data, at = b"".join(pieces), 0
             work += PART_WORK + len(pieces) + len(data) // RECORD_WORK_BYTES
         return True, work + _pass_records(data, at, head.count) // QUICK_PER_WORK
-    except (Corrupt, IndexError):
+    except Corrupt, IndexError:
         return False, work + STEP_RECORDS
 
 
@@ -363,7 +363,9 @@ class RecordColumns(Struct):
     def records(self) -> list[Record]:
         """Return an object for each record."""
         headers = map(self.headers.get, range(len(self)), repeat(()))
-        return list(map(Record, self.deltas, self.times_ms, self.keys, self.values, headers))
+        return list(
+            map(Record, self.deltas, self.times_ms, self.keys, self.values, headers, strict=False)
+        )
 
 
 class OpenBatch:
@@ -398,7 +400,7 @@ class OpenBatch:
         self._held: list[RecordColumns] = []
         self._is_valid = False
 
-    def decompress(self) -> Generator[int, None, None]:
+    def decompress(self) -> Generator[int]:
         """Yield the work of each step, until ``plain`` is complete."""
         if self._packed is None:
             return
@@ -443,7 +445,7 @@ class OpenBatch:
         if at < len(self.plain):
             self.flaw = f"a batch has {len(self.plain) - at} bytes after its last record"
 
-    def validate(self) -> Generator[int, None, None]:
+    def validate(self) -> Generator[int]:
         """Scan the batch unless that was done, and yield the work of each step."""
         if self._is_valid:
             return
@@ -622,7 +624,7 @@ class KeyedBatch:
             if part.work >= len(part) + STEP_RECORDS // 2:
                 yield []
             are_null = [value is None for value in part.values]
-            yield list(map(KeyedRecord, part.deltas, part.keys, are_null))
+            yield list(map(KeyedRecord, part.deltas, part.keys, are_null, strict=False))
 
     def keeping(self, kept: Iterable[int]) -> Iterator[None]:
         """Copy the records for which ``kept`` is true, and yield after each whole step.

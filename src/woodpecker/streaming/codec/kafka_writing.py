@@ -58,8 +58,8 @@ def encode_records(
         columns.append(map(_after_null, lengths))
     fronts = [*map(b"".join, zip(*columns, strict=True))]
     backs = [*map(_encode_headers, headers)] if headers else [_varint(0)] * count
-    sizes = map(add, map(len, fronts), map(len, plain_values))
-    sizes = map(add, sizes, map(len, backs) if headers else repeat(1))
+    sizes = map(add, map(len, fronts), map(len, plain_values), strict=False)
+    sizes = map(add, sizes, map(len, backs) if headers else repeat(1), strict=False)
     parts = [b""] * (4 * count)
     parts[::4], parts[1::4], parts[2::4], parts[3::4] = (
         map(_varint, sizes), fronts, plain_values, backs,

@@ -7,7 +7,7 @@ all records (woodpecker/log/formats/envelope.py), under kinds of their own.
 from __future__ import annotations
 
 import hashlib
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.json import Decoder
@@ -89,11 +89,9 @@ _NEWEST_FORMATS: dict[type[object], int] = {
     VchannelRecord: GROWING_FORMAT,
 }
 
-R = TypeVar("R")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Key(Generic[R]):
+class Key[R]:
     """Where one record lies, and what it is."""
 
     path: str
@@ -101,7 +99,7 @@ class Key(Generic[R]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Table(Generic[R]):
+class Table[R]:
     """Where the records of one class lie. ``what``: of a name in it, for errors."""
 
     prefix: str
@@ -171,7 +169,7 @@ def broadcast_expiry(expiry: BroadcastExpiry) -> Key[BroadcastExpiry]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Body(Generic[R]):
+class _Body[R]:
     nonce: str
     record: R
 
@@ -210,7 +208,7 @@ def size_of(record: object) -> int:
     return len(msgspec.json.encode(record))
 
 
-def decode(data: bytes, type_: type[R], *, where: str) -> R:
+def decode[R](data: bytes, type_: type[R], *, where: str) -> R:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
     newest = _NEWEST_FORMATS.get(type_, 1)
     body: _Body[R] = envelope.decode(
@@ -219,7 +217,7 @@ def decode(data: bytes, type_: type[R], *, where: str) -> R:
     return body.record
 
 
-def name_of(key: str, table: Table[R]) -> str:
+def name_of[R](key: str, table: Table[R]) -> str:
     """The name that ``table.key`` made the path from. Raises: InvalidRequest."""
     if not key.startswith(table.prefix):
         raise InvalidRequest(f"{key!r} is not the key of a {table.what}")

@@ -123,7 +123,7 @@ class BroadcastAppends:
                     # Only a request for one copy tells which of them the leader refuses.
                     is_wary = True
                     continue
-                outcomes, is_wary = [error], False
+                outcomes, is_wary = list[Outcome]([error]), False
             for due, outcome in zip(batch, outcomes, strict=True):
                 awaited, due.outcome = due.outcome, None
                 if awaited is not None and not awaited.done():

@@ -108,7 +108,7 @@ class Changes:
                     record = await self._apply(ChangeChannel(name=request.name))
                 await self._stamps.stamp(needs_bucket=False)
                 return record
-            except (Refused, WoodpeckerError, asyncio.CancelledError):
+            except Refused, WoodpeckerError, asyncio.CancelledError:
                 if request.name in self._unsettled or request.partitions is not None:
                     self.to_repair[request.name] = None
                 raise

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.waves import in_waves, together
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
@@ -77,7 +77,6 @@ FINISH_AT_ONCE = 16
 COVER_WAIT_MS = 5_000.0
 FINISH_AGAIN_MS = 2_000.0
 
-Reply = TypeVar("Reply")
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -298,7 +297,7 @@ class ChannelManager:
         self._unfinished[request.name] = None
         try:
             stored = await self.catalog.change(request.name, decide, seen=seen)
-        except (Unavailable, StoreRefused):  # nothing was written
+        except Unavailable, StoreRefused:  # nothing was written
             self._placing.counts[pchannel] -= 1
             raise
         if stored.record.vcid != new.vcid:
@@ -641,7 +640,7 @@ def _more_vcids(count: int, before: Counters | None) -> Counters:
     return replace(before, next_vcid=before.next_vcid + count)
 
 
-def _same(request: Request[Reply], _term: int) -> Request[Reply]:
+def _same[Reply](request: Request[Reply], _term: int) -> Request[Reply]:
     """Return ``request`` unchanged, for requests that do not depend on the term."""
     return request
 

@@ -43,7 +43,7 @@ async def align_ticks(owners: Owners, logs: Iterable[str]) -> None:
 
         try:
             return (await owners.call(log, make, patience_ms=PATIENCE_MS)).position.tick
-        except (Refused, WoodpeckerError):
+        except Refused, WoodpeckerError:
             # Adding partitions must not fail because of this.
             return 0
 

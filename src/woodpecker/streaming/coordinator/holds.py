@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
@@ -23,8 +22,6 @@ from woodpecker.streaming.requests.holds import (
     SetHold,
     StatePosition,
 )
-
-Reply = TypeVar("Reply")
 
 Wanted = Callable[[], Awaitable[Sequence[Position] | None]]
 """Reads a replica's record, and returns its position in each partition, or None if it is deleted.
@@ -166,7 +163,7 @@ class Holds:
                 raise _Overtaken from error
             raise
 
-    async def _ask(self, partition: VchannelRecord, request: Request[Reply]) -> Reply:
+    async def _ask[Reply](self, partition: VchannelRecord, request: Request[Reply]) -> Reply:
         return await self._owners.call(partition.pchannel, lambda _term: request)
 
 

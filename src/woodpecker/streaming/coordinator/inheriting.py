@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.streaming import requests
@@ -20,7 +20,6 @@ from woodpecker.streaming.core.records import VchannelRecord, partition_name, pa
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start, StartForm, Where
 
-Reply = TypeVar("Reply")
 # The filter of each ordinary subscription and the settings of each queue, by name.
 Subscriptions = dict[str, Where | QueueSettings]
 
@@ -203,7 +202,9 @@ class Inheriting:
                 partition, requests.RemoveQueue(pchannel=pchannel, vcid=vcid, name=name)
             )
 
-    async def _ask(self, partition: VchannelRecord, request: requests.Request[Reply]) -> Reply:
+    async def _ask[Reply](
+        self, partition: VchannelRecord, request: requests.Request[Reply]
+    ) -> Reply:
         return await self._owners.call(partition.pchannel, lambda _term: request)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.streaming.coordinator.context import CoordinatorContext
@@ -19,8 +18,6 @@ NOBODY = (
     "what it is waiting for"
 )
 ASK_AGAIN = (ErrorCode.MOVED, ErrorCode.LATER, ErrorCode.UNKNOWN, ErrorCode.UNAVAILABLE)
-
-Reply = TypeVar("Reply")
 
 
 class Owners:
@@ -48,7 +45,7 @@ class Owners:
         """Return a channel's log, for requests that the parent of a split does not forward."""
         return self._holders().of(channel.pchannel, channel.vcid)
 
-    async def call(
+    async def call[Reply](
         self,
         pchannel: str,
         make: Callable[[int], Request[Reply]],

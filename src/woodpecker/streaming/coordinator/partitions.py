@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Account, Kind, Scheduler
@@ -35,8 +34,6 @@ FEW_PARTITIONS = 16
 WITHOUT_TURNS = 32
 PARTITION_US = 3_000  # the CPU time for creating or deleting one on a bucket
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 Make = Callable[[CreateChannel, str], Awaitable[VchannelRecord]]
 Work = Callable[[], Coroutine[object, object, list[VchannelRecord]]]
@@ -161,7 +158,7 @@ class Partitions:
             first = await self._each(make, range(begin, begin + alone))
             return first + await self._each(make, range(begin + alone, end))
 
-    async def _each(
+    async def _each[Item, Result](
         self, work: Callable[[Item], Awaitable[Result]], items: Sequence[Item]
     ) -> list[Result]:
         """Work on partitions, without filling the store's queues or the event loop."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TypeVar
 
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.streaming.codec.policy import encode_policy
@@ -25,10 +24,8 @@ from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, CreateChannel
 
-Request = TypeVar("Request", CreateChannel, ChangeChannel)
 
-
-def checked(request: Request) -> Request:
+def checked[Request: (CreateChannel, ChangeChannel)](request: Request) -> Request:
     """Validate a request, and mark its protection as active. Raises: Refused: INVALID."""
     if request.retention_bytes is not None and request.retention_bytes < 0:
         raise _invalid(f"retention_bytes is {request.retention_bytes}: give a size, or 0 for none")
@@ -51,7 +48,9 @@ def first_attributes(request: CreateChannel) -> Attributes:
     return marked((), kept, (*request.activate, *settings))
 
 
-def check_lags(request: Request, before: Attributes, after: Attributes) -> None:
+def check_lags[Request: (CreateChannel, ChangeChannel)](
+    request: Request, before: Attributes, after: Attributes
+) -> None:
     """Refuse a request that activates contradictory compaction lags. Raises: Refused: INVALID."""
     if {MIN_LAG, MAX_LAG}.intersection(request.activate) and (text := lag_problem(before, after)):
         raise _invalid(text)

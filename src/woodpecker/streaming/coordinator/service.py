@@ -10,7 +10,7 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar, cast
+from typing import cast
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Scheduler
@@ -64,7 +64,6 @@ LOOKS_PER_TTL = 3
 SOONEST_MS = 50  # between checks of the leader that clients' requests cause
 READS = (requests.Locate, requests.ListChannels, requests.DescribeCluster)
 
-Reply = TypeVar("Reply")
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -176,7 +175,7 @@ class Coordinator:
         await leadership.publisher.serve(stream)
         self._leading()
 
-    async def assign(self, request: Request[Reply]) -> Reply:
+    async def assign[Reply](self, request: Request[Reply]) -> Reply:
         """Answer a unary request. Raises: Refused."""
         await self._notice_repair()
         leadership = self._leading()

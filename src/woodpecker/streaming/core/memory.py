@@ -24,12 +24,9 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from woodpecker.base.lazy_dataclasses import dataclass
-
-Waiter = TypeVar("Waiter")
-Holder = TypeVar("Holder")
 
 SMALL_BYTES = 64 << 10
 # A large message is in memory as it was read, as it was encoded, and in the transport.
@@ -144,7 +141,7 @@ class Stall(NamedTuple):
     disconnects: bool
 
 
-def to_reclaim(stalls: Mapping[Holder, Stall], lacking_bytes: int) -> list[Holder]:
+def to_reclaim[Holder](stalls: Mapping[Holder, Stall], lacking_bytes: int) -> list[Holder]:
     """Choose just enough holders: those that stay connected, and then the longest stalled."""
     chosen = []
     for holder in sorted(stalls, key=lambda key: (stalls[key].disconnects, -stalls[key].still_ms)):
@@ -155,7 +152,7 @@ def to_reclaim(stalls: Mapping[Holder, Stall], lacking_bytes: int) -> list[Holde
     return chosen
 
 
-class Line(Generic[Waiter]):
+class Line[Waiter]:
     """One part of the budget, and the clients that wait for it.
 
     Attributes:
@@ -231,7 +228,7 @@ class Usage:
 
     __slots__ = ("_at_ms", "_byte_ms", "_held_bytes", "_is_known", "_most", "_waits", "is_ahead")
 
-    def __init__(self, line: LightLine[Waiter], now_ms: float) -> None:
+    def __init__[Waiter](self, line: LightLine[Waiter], now_ms: float) -> None:
         self._most = min(LIGHT_BYTES, line.step_bytes) * LIGHT_MS
         self._held_bytes, self._waits, self._byte_ms, self._at_ms = 0, 0, 0.0, now_ms
         self._is_known = self.is_ahead = False
@@ -265,7 +262,7 @@ class Usage:
             self._byte_ms *= 0.5 ** (passed_ms // RESTED_MS)
 
 
-class LightLine(Line[Waiter]):
+class LightLine[Waiter](Line[Waiter]):
     """The part for light clients. Its waiters also wait for the common part."""
 
     def ticket_for(self, rank: int | None, ticket: int, size_bytes: int) -> int:

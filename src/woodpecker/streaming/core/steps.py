@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable
 from itertools import islice
-from typing import TypeVar
 
 SLICES_A_STEP = 5_000  # or as many objects; this takes a few milliseconds
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 
-def at_once(work: Generator[object, None, T]) -> T:
+def at_once[T](work: Generator[object, None, T]) -> T:
     """Run all steps without a pause, where they are few or no client waits."""
     while True:
         try:
@@ -22,7 +20,7 @@ def at_once(work: Generator[object, None, T]) -> T:
             return done
 
 
-def in_chunks(items: Iterable[T], handle: Callable[[list[T]], object]) -> Steps[None]:
+def in_chunks[T](items: Iterable[T], handle: Callable[[list[T]], object]) -> Steps[None]:
     """Pass the items to ``handle`` in chunks, and end a step after each full chunk."""
     rest = iter(items)
     while chunk := list(islice(rest, SLICES_A_STEP)):

@@ -162,27 +162,20 @@ class Position(_WithOrigin):
             f"{brief(text)} is not a position, or is damaged: give all of what to_string() returned"
         )
 
+    def __getstate__(self) -> list[Any]:
+        # Older versions load the fields, of which a subclass may have more, and ignore what follows.
+        values = [getattr(self, spec.name) for spec in fields(self)]
+        if self.origin is None:
+            return values
+        return [*values, astuple(self.origin), *([True] if self.is_boundary else [])]
 
-def _state_of(position: Position) -> list[Any]:
-    # Older versions load the fields, of which a subclass may have more, and ignore what follows.
-    values = [getattr(position, spec.name) for spec in fields(position)]
-    if position.origin is None:
-        return values
-    return [*values, astuple(position.origin), *([True] if position.is_boundary else [])]
-
-
-def _set_state(position: Position, state: list[Any]) -> None:
-    own = fields(position)
-    for spec, value in zip(own, state, strict=False):
-        object.__setattr__(position, spec.name, value)
-    for origin in state[len(own) :][:1]:
-        object.__setattr__(position, "_origin", PartitionId(*origin))
-    object.__setattr__(position, "_is_boundary", state[len(own) + 1 :][:1] == [True])
-
-
-# Python 3.11.3 and older replace methods of these names that the class defines itself.
-Position.__getstate__ = _state_of  # type: ignore[method-assign, assignment]  # for older Python
-Position.__setstate__ = _set_state  # type: ignore[attr-defined]  # the dataclass adds it
+    def __setstate__(self, state: list[Any]) -> None:
+        own = fields(self)
+        for spec, value in zip(own, state, strict=False):
+            object.__setattr__(self, spec.name, value)
+        for origin in state[len(own) :][:1]:
+            object.__setattr__(self, "_origin", PartitionId(*origin))
+        object.__setattr__(self, "_is_boundary", state[len(own) + 1 :][:1] == [True])
 
 
 class _Unfrozen(_WithOrigin):

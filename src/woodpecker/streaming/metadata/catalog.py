@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import count
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.shared import SharedCall
@@ -38,7 +37,6 @@ PAGES_AT_ONCE = 32
 RECORDS_AT_ONCE = 128
 
 Records = dict[str, VchannelRecord]
-R = TypeVar("R")
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -294,7 +292,7 @@ async def _read_each(records: StreamRecords, names: Sequence[str]) -> Records:
     return existing(seen.record for seen in found)
 
 
-async def _load_or_skip(records: StreamRecords, key: Key[R]) -> Seen[R]:
+async def _load_or_skip[R](records: StreamRecords, key: Key[R]) -> Seen[R]:
     """Read a record. A damaged one has only its version, so that it holds up nothing else."""
     try:
         return await records.load(key)
@@ -310,6 +308,6 @@ def _unreadable(records: StreamRecords) -> list[str]:
     return [name_of(path, VCHANNELS) for path in paths]
 
 
-async def _version_of(records: StreamRecords, key: Key[R]) -> Seen[R]:
+async def _version_of[R](records: StreamRecords, key: Key[R]) -> Seen[R]:
     found = await records.store.get(key.path)
     return Seen(record=None, version=None if found is None else found.version)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.log.metadata.beats import Heartbeat
@@ -19,10 +18,8 @@ from woodpecker.streaming.metadata.store import StreamRecords
 BEATS_PER_TTL = 3
 SLOW_BEAT_MS = 3_000
 
-R = TypeVar("R")
 
-
-class HeartbeatSession(Heartbeat[R]):
+class HeartbeatSession[R](Heartbeat[R]):
     """Takes a record of the streaming service and keeps it fresh. Use it on one event loop.
 
     Args:

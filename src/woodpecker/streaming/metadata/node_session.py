@@ -216,7 +216,7 @@ async def has_journal(records: StreamRecords, member: str) -> bool:
     try:
         found = await records.store.get(keys.node(member))
         return found is not None and decode_node(found.value).state is not NodeState.FORGOTTEN
-    except (Corrupt, InvalidRequest):
+    except Corrupt, InvalidRequest:
         return True
 
 

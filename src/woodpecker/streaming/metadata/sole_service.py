@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import TypeVar
 
 from woodpecker.base.host.life_lock import LifeLock
 from woodpecker.base.runtime.runtime import Runtime
@@ -29,7 +28,6 @@ NAME = "standalone"  # of its node, and also the address of one that has no port
 LOOK_MS = 250.0
 LEASE_SLACK_MS = 2_000.0  # etcd ends a lease a little later than it is due
 
-R = TypeVar("R")
 Check = Callable[[NodeRecord | None], None]
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -123,7 +121,7 @@ class SoleService:
         with suppress(Conflict):
             await self._records.put(COORDINATOR, election.abdicated(record), expect=seen.version)
 
-    async def _has_heartbeat(
+    async def _has_heartbeat[R](
         self, key: Key[R], seen: Seen[R], is_up: Callable[[R], bool], patience_ms: float
     ) -> bool:
         """Watch a record until its holder rewrites it or renews its lease, or the time is up."""

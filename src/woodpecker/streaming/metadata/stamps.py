@@ -320,7 +320,7 @@ async def _in_time(call: Awaitable[None]) -> bool:
             await call
     except StaleMetadata:
         raise
-    except (WoodpeckerError, TimeoutError):
+    except WoodpeckerError, TimeoutError:
         return False
     return True
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Generic, TypeVar
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
@@ -27,11 +26,9 @@ PAGE_RECORDS = 1000
 
 _log = logging.getLogger("woodpecker.streaming")
 
-R = TypeVar("R")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Seen(Generic[R]):
+class Seen[R]:
     """A record as read (None: the key is absent), and the version it was read at."""
 
     record: R | None
@@ -39,7 +36,7 @@ class Seen(Generic[R]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stored(Generic[R]):
+class Stored[R]:
     """A record that is there."""
 
     record: R
@@ -60,7 +57,7 @@ class StreamRecords:
         self.unreadable: set[str] = set()  # the paths of the records that were left out
         self.earlier: dict[str, bytes | None] | None = None
 
-    async def load(self, key: Key[R], known: Seen[R] | None = None) -> Seen[R]:
+    async def load[R](self, key: Key[R], known: Seen[R] | None = None) -> Seen[R]:
         """Linearizable read. ``known`` is returned if it is still current, which saves decoding.
 
         Raises: Unavailable; Corrupt or InvalidRequest (newer format): the record cannot be read.
@@ -73,7 +70,7 @@ class StreamRecords:
         record = records.decode(found.value, key.type, where=self._where(key.path))
         return Seen(record=record, version=found.version)
 
-    async def put(self, key: Key[R], record: R, *, expect: str | None) -> str:
+    async def put[R](self, key: Key[R], record: R, *, expect: str | None) -> str:
         """Write under a condition, once; the new version.
 
         Raises: Conflict, OutcomeUnknown, Unavailable: as ``MetadataStore.put``.
@@ -90,7 +87,7 @@ class StreamRecords:
         found = await self.store.get(records.alive(path)) if self.store.can_announce else None
         return "" if found is None else found.value.decode()
 
-    async def all_announced(self, table: Table[R]) -> dict[str, str]:
+    async def all_announced[R](self, table: Table[R]) -> dict[str, str]:
         """The same for the whole table, by name. Raises: Unavailable."""
         found: dict[str, str] = {}
         prefix, start_after = records.alive(table.prefix), ""
@@ -101,11 +98,11 @@ class StreamRecords:
             start_after = page[-1].key
         return found
 
-    async def remove(self, key: Key[R], *, expect: str) -> bool:
+    async def remove[R](self, key: Key[R], *, expect: str) -> bool:
         """Remove under a condition. False: the store cannot. Raises: as ``MetadataStore.remove``."""
         return await self.store.remove(key.path, expect=expect)
 
-    async def change(
+    async def change[R](
         self,
         key: Key[R],
         decide: Callable[[R | None], R],
@@ -158,7 +155,7 @@ class StreamRecords:
         assert version is not None
         return Stored(record=record, version=version)
 
-    async def page(
+    async def page[R](
         self, table: Table[R], *, prefix: str = "", start_after: str = "", limit: int = PAGE_COUNT
     ) -> Sequence[Stored[R]]:
         """Records whose names begin with ``prefix``, above the name ``start_after``, by name.
@@ -175,7 +172,7 @@ class StreamRecords:
             for item in found
         ]
 
-    async def all(
+    async def all[R](
         self, table: Table[R], prefix: str = "", *, ends_early: bool = False
     ) -> dict[str, Stored[R]]:
         """Return every record of the table whose name has the prefix, sorted by name.
@@ -212,7 +209,7 @@ class StreamRecords:
     def _where(self, path: str) -> str:
         return f"{self.store.url}#{path}"
 
-    def _cannot_read(self, table: Table[R], path: str, error: WoodpeckerError) -> None:
+    def _cannot_read[R](self, table: Table[R], path: str, error: WoodpeckerError) -> None:
         if path not in self.unreadable:
             self.unreadable.add(path)
             _log.error("a %s is left out: %s", table.what, error)

@@ -67,7 +67,7 @@ class SubscriptionMeter:
             if key not in self._retry_ms:
                 try:
                     await self._locate(key)
-                except (Refused, WoodpeckerError):
+                except Refused, WoodpeckerError:
                     self._retry_ms[key] = self._runtime.monotonic_ms() + RETRY_MS
 
     async def _locate(self, key: _Key) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.errors import NotWritten
 from woodpecker.log.rules import disk_space
 from woodpecker.log.rules.disk_space import DiskSpace, PartlyDead, Room
@@ -74,7 +75,7 @@ class NodeDisks:
                 task = self._runtime.spawn(self.disks.set_aside(storage, size_bytes), "set aside")
                 self._growing.append(task)
                 task.add_done_callback(self._growing.remove)
-                await asyncio.shield(task)
+                await share_of(task)
 
     async def stop(self) -> None:
         """Give the space that is set aside back, once all logs are closed."""

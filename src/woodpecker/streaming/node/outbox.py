@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, deque
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Principal
 from woodpecker.streaming.core.memory import Line, Usage
@@ -13,7 +13,6 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.memory import MemoryBudget, Reservation
 from woodpecker.streaming.ports import CONNECTION, BufferedStream, PromptStream, Stream
 
-Frame = TypeVar("Frame")
 _Cost = tuple[Line[Reservation], int, Usage]  # which part holds how much of a frame, and for whom
 
 FRAME_BYTES = 256  # the approximate size of a frame that carries no data
@@ -21,7 +20,7 @@ FRAME_BYTES = 256  # the approximate size of a frame that carries no data
 _log = logging.getLogger("woodpecker.streaming")
 
 
-class Outbox(Generic[Frame]):
+class Outbox[Frame]:
     """Queues a stream's frames without blocking, while one task sends them in order.
 
     A small frame skips the queue and the task if the stream takes it at once.

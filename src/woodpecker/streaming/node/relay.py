@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
@@ -13,9 +13,6 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer, Endpoint, Stream
 from woodpecker.streaming.requests import Request
-
-Reply = TypeVar("Reply")
-Frame = TypeVar("Frame")
 
 HOPS = 4  # the most attempts to reach the coordinator for one request
 # Broadcasts and channel creation can be slow, and the caller has its own timeout.
@@ -31,7 +28,7 @@ class Relay:
         self._runtime = runtime
         self._address = ""  # the last known address of the coordinator
 
-    async def assign(self, request: Request[Reply]) -> Reply:
+    async def assign[Reply](self, request: Request[Reply]) -> Reply:
         """Forward a request to the coordinator and return its response.
 
         Raises: Refused: the coordinator's own refusal, or UNAVAILABLE if none can be reached.
@@ -96,7 +93,7 @@ class Relay:
         return self._dialer.endpoint(self._address)
 
 
-async def _pass_on(
+async def _pass_on[Frame](
     source: Stream[Any, Frame], target: Stream[Frame, Any], *, cuts: bool = False
 ) -> None:
     """Copy frames from ``source`` to ``target`` until ``source`` ends.

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from functools import partial
 from math import inf
-from typing import Generic, TypeVar
 
 from woodpecker.base.runtime.scheduler import Account, Kind
 from woodpecker.streaming.core.refusals import Refused
@@ -19,9 +18,6 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.ports import PromptStream, Stream
 
-Down = TypeVar("Down")
-Up = TypeVar("Up")
-
 # A turn takes several iterations of the event loop, so one frame in each would be too slow. A stream
 # that needs its next turn within this time also pays for further frames, up to that cost.
 BUSY_MS, MOST_AHEAD_US = 50, 1_000
@@ -29,7 +25,7 @@ BUSY_MS, MOST_AHEAD_US = 50, 1_000
 _log = logging.getLogger("woodpecker.streaming")
 
 
-class ServedStream(ABC, Generic[Down, Up]):
+class ServedStream[Down, Up](ABC):
     """A client's stream to a leader. One task receives its frames while another sends the outbox."""
 
     def __init__(
@@ -49,7 +45,7 @@ class ServedStream(ABC, Generic[Down, Up]):
         """End the stream because the leader has stopped."""
         self._outbox.end(last, Closed())
 
-    def tell_rate(self, rate_bytes_s: int) -> None:
+    def tell_rate(self, rate_bytes_s: int) -> None:  # noqa: B027  most streams have no rate
         """Ignore the produce rate, which concerns only Produce streams."""
 
     async def _run(self, ready: Down) -> None:

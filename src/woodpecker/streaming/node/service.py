@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property, partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from woodpecker import Client, __version__
 from woodpecker.base.runtime.runtime import Runtime
@@ -102,8 +102,6 @@ from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.requests.replicas import MeasureBacklog
 from woodpecker.streaming.requests.splits import SplitLog
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
-
-Reply = TypeVar("Reply")
 
 STREAM_US = 1_000  # to accept a stream, and later to end it
 
@@ -460,7 +458,7 @@ class StreamingNode:
             raise _no_hello(hello)
         await self._serve(hello, stream, WorkStream, ForwardingWork)
 
-    async def handle(self, request: Request[Reply]) -> Reply:
+    async def handle[Reply](self, request: Request[Reply]) -> Reply:
         """Answer a unary request of the HandlerService."""
         return await self._answer(request)
 
@@ -474,7 +472,7 @@ class StreamingNode:
         """Serve one Status stream until it ends."""
         await self._statuses.serve(stream)
 
-    async def manage(self, request: Request[Reply]) -> Reply:
+    async def manage[Reply](self, request: Request[Reply]) -> Reply:
         """Answer a unary request of the ManagerService."""
         return await self._answer(request)
 
@@ -496,7 +494,7 @@ class StreamingNode:
             wrapper = forwarding(leader, self._children, hello, stream)
             await wrapper.serve(served(leader, cast("Stream[Any, Any]", wrapper)).run())
 
-    async def _answer(self, request: Request[Reply]) -> Reply:
+    async def _answer[Reply](self, request: Request[Reply]) -> Reply:
         try:
             return await self._reply_to(request)  # type: ignore[return-value]  # of the request's type
         except WoodpeckerError as error:

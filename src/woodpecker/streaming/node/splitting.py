@@ -120,7 +120,7 @@ class Splitting:
                 await self._seal_early()
                 # Nobody chooses the moment of an automatic split, so a backup may have begun.
                 await self._check_backups()
-        except (WoodpeckerError, Refused, TimeoutError):
+        except WoodpeckerError, Refused, TimeoutError:
             with suppress(WoodpeckerError):
                 await change_layout(self._records, partial(splits.cancelled, token=self._token))
             raise
@@ -131,7 +131,7 @@ class Splitting:
                 self._close_log(),
                 # The children read its offset index, and the next leader has nothing to replay.
                 self._upkeep.write_checkpoint(),
-                *map(self._create_child, cessions, self._portions),
+                *map(self._create_child, cessions, self._portions, strict=False),
             )
             await self._decide()
 

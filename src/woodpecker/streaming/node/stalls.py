@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Generic
 
 from msgspec import Struct
 
 from woodpecker.streaming.core import memory as rules
-from woodpecker.streaming.core.memory import Line, Waiter
+from woodpecker.streaming.core.memory import Line
 
 CHECK_MS = 500
 CUT_HOSTS, CUT_REMEMBERED_S = 1_000, 600
@@ -26,7 +25,7 @@ class Client(Struct, frozen=True):
     cuts: int = 0
 
 
-class _Watch(Struct, Generic[Waiter]):
+class _Watch[Waiter](Struct):
     held_in: Callable[[Line[Waiter]], int]
     progress: Callable[[], int | None]
     unseen_bytes: int
@@ -50,7 +49,7 @@ class _Watch(Struct, Generic[Waiter]):
         return self.blocking_ms >= rules.patience_ms(unseen_bytes, cuts)
 
 
-class Stalls(Generic[Waiter]):
+class Stalls[Waiter]:
     """Watches the clients that hold memory in the given parts of a budget.
 
     Attributes:

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 from woodpecker.base.lazy_dataclasses import dataclass
 
-Reply_co = TypeVar("Reply_co", covariant=True)
 
-
-class Request(Generic[Reply_co]):
+class Request[Reply]:
     """A unary request; its parameter is the class of the reply."""
 
     __slots__ = ()

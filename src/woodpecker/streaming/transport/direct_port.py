@@ -87,7 +87,7 @@ class DirectPort:
                 route, answer = self._offers.pop(bytes(await direct.read(TICKET_BYTES)))
                 route.attach(direct)
                 await direct.write(answer)
-        except (OSError, KeyError):
+        except OSError, KeyError:
             direct.abort()
         finally:
             del self._greeting[direct]

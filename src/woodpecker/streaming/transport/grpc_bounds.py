@@ -95,7 +95,7 @@ def check_values(data: bytes | memoryview, inner: Inner, most: int = VALUES_MAX)
         at_once(_checking(bytes(data), inner, most))
 
 
-def _checking(data: bytes, inner: Inner, most: int) -> Generator[int, None, None]:
+def _checking(data: bytes, inner: Inner, most: int) -> Generator[int]:
     try:
         left = yield from _count(data, 0, len(data), inner, most)
     except IndexError:

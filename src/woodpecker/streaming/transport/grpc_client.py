@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -18,6 +18,7 @@ from woodpecker.base.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.base.runtime.grpc_wakeups import drain_grpc_wakeups
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.base.security.credentials import Access
 from woodpecker.base.security.keyring import Keyring
@@ -59,7 +60,6 @@ LEAST_FRAME_BYTES = {
 
 MOST_UNUSED_CHANNELS = 256
 
-Reply = TypeVar("Reply")
 
 _log = logging.getLogger("woodpecker.access")
 
@@ -226,7 +226,7 @@ class GrpcDialer:
         """
         watch = self._watches.spawn(channel.wait_for_state_change(state), "watch a connection")
         # A watch fails or is cancelled only if the channel is closed, which its state then shows.
-        await asyncio.shield(asyncio.gather(watch, return_exceptions=True))
+        await share_of(asyncio.gather(watch, return_exceptions=True))
 
     def _look_at_files(self) -> None:
         """Reload changed certificates for new channels. Running streams keep their channels."""
@@ -303,14 +303,14 @@ class GrpcEndpoint:
     def status(self) -> Stream[frames.WatchStatus, frames.NodeStatus]:
         return self._open(StreamKind.STATUS)
 
-    async def call(self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
+    async def call[Reply](self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
         channel = self._dialer.acquire(self.address)
         try:
             return await self._call(channel, request, timeout_ms, may_renew=True)
         finally:
             self._dialer.release(channel)
 
-    async def _call(
+    async def _call[Reply](
         self,
         channel: grpc.aio.Channel,
         request: Request[Reply],
@@ -386,7 +386,7 @@ class GrpcEndpoint:
                         break
                     else:
                         await backoff.pause()
-        except (TimeoutError, grpc.aio.UsageError):
+        except TimeoutError, grpc.aio.UsageError:
             pass  # UsageError: the channel was closed meanwhile
         kind, reason = ErrorCode.UNAVAILABLE, NOBODY
         if why := await self._dialer.why_refused(self.address, cause):
@@ -495,7 +495,7 @@ class GrpcStream:
             await self._pipes.write_all(self._route)
             await self._route.end_writing()
             await self._call.done_writing()
-        except (Refused, grpc.aio.AioRpcError, asyncio.InvalidStateError, ConnectionError):
+        except Refused, grpc.aio.AioRpcError, asyncio.InvalidStateError, ConnectionError:
             pass  # the reader learns why
         except (TypeError, ValueError) as error:
             self._refuse(f"{self.what}: a frame cannot be sent as it is: {error}")
@@ -515,7 +515,7 @@ class GrpcStream:
             self._into.close()
         except grpc.aio.AioRpcError as error:
             self._into.close(Refused(self._refusal(error)))
-        except (ConnectionError, DecodeError):
+        except ConnectionError, DecodeError:
             self._into.close(ended(self.what))
         except Refused as error:
             self._into.close(error)

@@ -445,7 +445,7 @@ def _with_stored(frame: frames.Data, messages: frames.Messages) -> frames.Data:
     return dataclasses.replace(frame, seqs=seqs, ticks=ticks, messages=messages)
 
 
-def _shortening_filter(properties: Any) -> Generator[int, None, None]:
+def _shortening_filter(properties: Any) -> Generator[int]:
     """Remove from a huge filter the properties that cannot change what it matches."""
     if len(properties) <= UNMATCHED_PROPERTIES:
         return

@@ -116,7 +116,7 @@ class FramePipes:
     def _encoded(self, frame: Any) -> Encoded | Generator[int, None, bytes] | None:
         try:
             return self._encode(frame)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             # The writing task meets the same error, and reports it.
             return None
 
@@ -149,7 +149,7 @@ class FramePipes:
             return False
         try:
             frame = self._decode(data)
-        except (Refused, DecodeError):
+        except Refused, DecodeError:
             # The reading task meets the same error, and reports it.
             return False
         return frame is None or (handle is not None and handle(frame)) or self.into.offer(frame)

@@ -18,6 +18,7 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2
 from woodpecker.base.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Kind
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.base.security.credentials import Access
@@ -207,7 +208,7 @@ class GrpcServer:
             await self._services.wait_for_turn(request)
             task = self._tasks.spawn(self._services.answer(request), f"answer {method.path}")
             task.add_done_callback(mark_error_seen)  # the caller may be gone by then
-            return method.encode_reply(await asyncio.shield(task))
+            return method.encode_reply(await share_of(task))
         except Refused as error:
             await _refuse(context, error)
 
@@ -325,7 +326,7 @@ class _ServerEnd:
         except Refused as error:
             self._out.close(error)
             self._into.cut()
-        except (grpc.aio.BaseError, ConnectionError):
+        except grpc.aio.BaseError, ConnectionError:
             self.cut()
         finally:
             memory, self._route.memory = self._route.memory, None

@@ -13,6 +13,7 @@ import grpc.aio
 
 from woodpecker.base.runtime.forks import use_threads_of
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.streaming.transport.grpc_settings import Options
 
 # The trial takes milliseconds, but a machine that is overloaded must not fail it.
@@ -66,7 +67,7 @@ async def _tried_acceptor(runtime: Runtime) -> MakeServer:
         # gRPC ignores a cancellation while it stops a server, so a plain timeout would hang.
         stopping = runtime.spawn(server.stop(None), "end the trial of gRPC")
         try:
-            await asyncio.wait_for(asyncio.shield(stopping), TIMEOUT_S)
+            await asyncio.wait_for(share_of(stopping), TIMEOUT_S)
         except TimeoutError:
             grpc_acceptor.abort(server)
             raise

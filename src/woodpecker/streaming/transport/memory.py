@@ -11,7 +11,7 @@ import asyncio
 import contextvars
 from collections import deque
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import cancel_and_wait
@@ -26,10 +26,6 @@ from woodpecker.streaming.transport.services import Services, StreamKind, ended,
 CAPACITY = 16
 DEAD_AFTER_MS = 10_000
 
-Out = TypeVar("Out")
-In = TypeVar("In")
-Frame = TypeVar("Frame")
-Reply = TypeVar("Reply")
 Way = tuple[str, str]  # from whom to whom
 
 
@@ -234,7 +230,7 @@ class MemoryEndpoint:
     def status(self) -> Stream[frames.WatchStatus, frames.NodeStatus]:
         return self._open(StreamKind.STATUS)
 
-    async def call(self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
+    async def call[Reply](self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
         what = f"{type(request).__name__} to {self.address}"
         server = None if self._dialer.is_closed else self._network.server_at(self.address)
         if server is None:
@@ -293,7 +289,7 @@ async def _answer(services: Services, stream: MemoryStream[Any, Any]) -> None:
         stream.end(error)
 
 
-class MemoryStream(Generic[Out, In]):
+class MemoryStream[Out, In]:
     """One end of a stream."""
 
     def __init__(self, line: _Line, out: _Way[Out], into: _Way[In]) -> None:
@@ -356,7 +352,7 @@ class _Line:
         self._back.wake()
 
 
-class _Way(Pipe[Frame]):
+class _Way[Frame](Pipe[Frame]):
     """A pipe that delays its frames as the network dictates."""
 
     def __init__(

@@ -5,14 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from woodpecker.streaming.core.refusals import Refused
 
-Frame = TypeVar("Frame")
 
-
-class Pipe(Generic[Frame]):
+class Pipe[Frame]:
     """A queue from the sending side of a stream to the receiving side. Use it on one event loop.
 
     Args:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.scheduler import Kind, Scheduler
@@ -31,7 +31,6 @@ from woodpecker.streaming.requests import (
     Request,
 )
 
-Reply = TypeVar("Reply")
 Serve = Callable[[Stream[Any, Any]], Awaitable[None]]
 
 REQUEST_US = 200  # what remains of a unary call once its transport has received it
@@ -92,12 +91,12 @@ class Services:
             return self.assignment.discover
         raise not_served(kind)
 
-    async def wait_for_turn(self, request: Request[Reply]) -> None:
+    async def wait_for_turn[Reply](self, request: Request[Reply]) -> None:
         """Wait until ``answer`` may be called. A request that is cancelled here is dropped."""
         if self.scheduler is not None and (kind := _KINDS.get(type(request))):
             await self.scheduler.turn(kind, REQUEST_US)
 
-    async def answer(self, request: Request[Reply]) -> Reply:
+    async def answer[Reply](self, request: Request[Reply]) -> Reply:
         """Return the reply to a unary request, within the permissions of ``PRINCIPAL``.
 
         Raises: Refused: the service refused it, INVALID if it is not served here, or UNKNOWN if the
@@ -108,7 +107,7 @@ class Services:
         reply: Reply = await ask_as(self.authorizer, PRINCIPAL.get(), request, self._answer)
         return reply
 
-    async def _answer(self, request: Request[Reply]) -> Reply:
+    async def _answer[Reply](self, request: Request[Reply]) -> Reply:
         kind = type(request)
         try:
             if self.prove is not None and kind is Prove:

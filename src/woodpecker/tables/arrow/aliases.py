@@ -31,7 +31,7 @@ class Aliases:
         """Return the batch with ``schema``."""
         if batch.schema == self.schema:
             return batch
-        columns = list(map(_column, batch.columns, self.schema.types))
+        columns = list(map(_column, batch.columns, self.schema.types, strict=False))
         return pa.RecordBatch.from_arrays(columns, schema=self.schema)
 
     def _field(self, field: pa.Field[Any], path: str) -> pa.Field[Any]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 import pyarrow as pa
 
@@ -27,7 +27,7 @@ from woodpecker.tables.schemas.avro_types import (
 )
 
 # Each type comes with the schema that defines the names in it.
-Choices: TypeAlias = Sequence[tuple[AvroSchema, AvroType]]
+type Choices = Sequence[tuple[AvroSchema, AvroType]]
 
 PAYLOAD = "payload"
 DECIMAL128_DIGITS = 38

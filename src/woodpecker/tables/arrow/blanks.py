@@ -37,7 +37,7 @@ class WithoutBlanks:
     def __str__(self) -> str:
         return str(self._source)
 
-    async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows, None]:
+    async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows]:
         async with aclosing(self._source.read(partition, batch_rows)) as found:
             async for rows in found:
                 kept: Any = pc.invert(_are_blank(rows))

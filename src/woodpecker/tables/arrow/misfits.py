@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import TypeAlias
 
 import msgspec
 import pyarrow as pa
@@ -34,7 +33,7 @@ class Misfit(msgspec.Struct, frozen=True, gc=False):
 
 
 # Each misfit comes with the index of its value in the column that was being built.
-Misfits: TypeAlias = list[tuple[int, Misfit]]
+type Misfits = list[tuple[int, Misfit]]
 
 
 def malformed(reasons: dict[int, str]) -> Misfits:

@@ -156,7 +156,7 @@ class Converter:
         return pa.RecordBatch.from_arrays([*rows.fixed.columns, *columns], schema=self.schema)
 
     async def _as_fields(
-        self, payloads: Column, builder: PayloadBuilder | AvroColumns
+        self, payloads: pa.Array[pa.BinaryScalar], builder: PayloadBuilder | AvroColumns
     ) -> tuple[list[Column], Misfits]:
         if self._parser is not None and (columns := self._parser.parse(payloads)) is not None:
             return columns, []
@@ -218,7 +218,7 @@ def _renamed(fields: list[pa.Field[Any]], reserved: list[str]) -> list[pa.Field[
     return renamed
 
 
-def as_text(payloads: Column) -> tuple[list[Column], Misfits]:
+def as_text(payloads: pa.Array[pa.BinaryScalar]) -> tuple[list[Column], Misfits]:
     """Return one column of the payloads as strings, and those that are not UTF-8."""
     try:
         return [payloads.cast(pa.string())], []

@@ -173,7 +173,7 @@ def _schema_ids(payloads: Sequence[bytes | None]) -> list[int]:
     return list(filter(None, map(schema_id_of, heads)))
 
 
-async def _payloads(source: Source, limit: int | None) -> AsyncGenerator[list[bytes | None], None]:
+async def _payloads(source: Source, limit: int | None) -> AsyncGenerator[list[bytes | None]]:
     for partition in range(source.partitions):
         async with aclosing(source.read(partition, BATCH_ROWS)) as found:
             async for rows in found:
@@ -200,7 +200,7 @@ class _WithDecodedKeys:
     async def pin(self) -> None:
         await self._source.pin()
 
-    async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows, None]:
+    async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows]:
         async with aclosing(self._source.read(partition, batch_rows)) as found:
             async for rows in found:
                 yield await self._decoder.with_decoded_keys(rows)

@@ -5,15 +5,15 @@ from __future__ import annotations
 from array import array
 from collections.abc import AsyncGenerator, Sequence
 from itertools import accumulate, chain
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 import pyarrow as pa
 
 from woodpecker.base.lazy_dataclasses import dataclass
 
-Column: TypeAlias = "pa.Array[Any]"
+type Column = pa.Array[Any]
 # Only a Kafka record can have a header whose value is null.
-Headers: TypeAlias = Sequence[tuple[bytes, bytes | None]]
+type Headers = Sequence[tuple[bytes, bytes | None]]
 
 # A record batch ends with the block or frame that reaches one of these limits.
 BATCH_BYTES = 4 << 20
@@ -34,7 +34,7 @@ class Rows:
     """Holds the fixed columns of some rows, and their payloads, which are null for tombstones."""
 
     fixed: pa.RecordBatch
-    payloads: Column
+    payloads: pa.Array[pa.BinaryScalar]
 
     def __len__(self) -> int:
         return len(self.payloads)
@@ -44,7 +44,7 @@ class Rows:
         """Return the rows of all parts, of which there must be one or more."""
         if len(parts) == 1:
             return parts[0]
-        fixed = pa.concat_batches([part.fixed for part in parts])  # type: ignore[attr-defined]  # the stubs lack it
+        fixed = pa.concat_batches([part.fixed for part in parts])
         return cls(fixed, pa.concat_arrays([part.payloads for part in parts]))
 
     def head(self, count: int) -> Rows:
@@ -66,7 +66,7 @@ class Source(Protocol):
     async def pin(self) -> None:
         """Fix the end of the range. This is called before any ``read``."""
 
-    def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows, None]:
+    def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows]:
         """Yield the rows of a partition in order, about ``batch_rows`` at a time or fewer."""
 
     def describe(self, rows: Rows, row: int) -> str:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 import pyarrow as pa
 
 from woodpecker.errors import InvalidRequest
 
-SchemaInput: TypeAlias = "pa.Schema | Mapping[str, Any] | Iterable[tuple[str, Any]]"
+type SchemaInput = pa.Schema | Mapping[str, Any] | Iterable[tuple[str, Any]]
 
 # To pyarrow, "float" has 32 bits, which would round what Python and JSON call a float.
 _ALIASES = {"float": "float64", "int": "int64", "long": "int64", "date": "date32"}
@@ -58,7 +58,7 @@ def parse_fields(text: str) -> list[tuple[str, pa.DataType]]:
             if not name or _WRONG_SEPARATOR.search(name):
                 raise ValueError
             fields.append((name, _parse_type(kind)))
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise ValueError(
                 f"{field!r} is not NAME:TYPE with a type such as string, int64, float64, bool, "
                 "timestamp[us, tz=UTC] or list<string>. Separate the fields with commas"

@@ -9,7 +9,7 @@ from concurrent import futures
 from contextlib import aclosing, suppress
 from copy import copy
 from dataclasses import replace
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import pyarrow as pa
 
@@ -23,8 +23,6 @@ from woodpecker.tables.arrow.registry import RegistryDecoder
 from woodpecker.tables.arrow.rows import BATCH_CELLS, BATCH_ROWS, Source
 from woodpecker.tables.arrow.sampling import infer
 from woodpecker.tables.arrow.schemas import schema_of
-
-T = TypeVar("T")
 
 # A consumer gives up on an event loop that has not taken up its request within 30 seconds.
 POLL_S = 0.5
@@ -129,7 +127,7 @@ class ArrowStream:
             raise InvalidRequest("the schema is not known yet: await the stream first")
         return self._aliases.schema
 
-    async def batches(self, limit: int | None = None) -> AsyncGenerator[pa.RecordBatch, None]:
+    async def batches(self, limit: int | None = None) -> AsyncGenerator[pa.RecordBatch]:
         """Read the range from its start, one partition after the other, up to ``limit`` rows.
 
         Raises:
@@ -141,7 +139,7 @@ class ArrowStream:
 
     async def counted_batches(
         self, limit: int | None, blanks: list[int] | None
-    ) -> AsyncGenerator[pa.RecordBatch, None]:
+    ) -> AsyncGenerator[pa.RecordBatch]:
         """Internal: also append to ``blanks`` how many blank payloads became rows of nulls."""
         await self.open()
         assert self._converter is not None
@@ -204,7 +202,7 @@ class ArrowStream:
         while (batch := self._call(step)) is not None:
             yield batch
 
-    def _call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def _call[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run ``work`` in the event loop, and wait for it in a consumer's thread."""
         loop = self._loop
         if loop is None or not loop.is_running():

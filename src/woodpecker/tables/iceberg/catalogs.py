@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from pyiceberg import catalog as catalogs
 from pyiceberg import exceptions
@@ -22,7 +22,7 @@ from woodpecker.tables.iceberg import TableGone, rest
 from woodpecker.tables.iceberg.ports import StartOver
 from woodpecker.tables.iceberg.storage import sync_local
 
-CatalogInput: TypeAlias = Catalog | str | None
+CatalogInput = Catalog | str | None
 
 _DENIED_TYPES = (
     PermissionError,

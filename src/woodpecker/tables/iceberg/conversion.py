@@ -94,14 +94,14 @@ class Conversion:
         self._widest_item = 0
         self._has_warned = False
 
-    async def batches(self, rows: Rows) -> AsyncGenerator[Batch, None]:
+    async def batches(self, rows: Rows) -> AsyncGenerator[Batch]:
         """Yield one row for each message. Raises: Unavailable: of the registry or the catalog."""
         self._follow_table()
         if not self._form.has_fields:
             is_text = self._form.payload == "text"
             columns, misfits = as_text(rows.payloads) if is_text else ([rows.payloads], [])
             # A user may have added columns to the table.
-            nulls: list[Any] = [pa.nulls(len(rows), field.type) for field in self._fields]
+            nulls: list[Any] = [pa.nulls(len(rows), field.type) for field in self._fields]  # type: ignore[call-overload]  # the stubs lack the general case
             yield self._batch(rows, columns, nulls, misfits)
             return
         if isinstance(self._decoder, RegistryDecoder):
@@ -280,7 +280,9 @@ def _unread(decoded: Decoded, count: int) -> Misfits:
     )
 
 
-def _from_lowest(name: str, values: Column, lowest: int) -> tuple[Column, Misfits]:
+def _from_lowest(
+    name: str, values: pa.Array[pa.Int64Scalar], lowest: int
+) -> tuple[Column, Misfits]:
     """Remove the integers that are too low for the table's partitioning."""
     is_low: Any = pc.less(values, pa.scalar(lowest, values.type))
     if not is_low.true_count:

@@ -214,7 +214,7 @@ class Files:
         try:
             if not 0 < len(spec.partition_to_path(Record(*key), schema)) <= MAX_DIRECTORY_CHARS:
                 directory = None
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             directory = None
         return self._locations.new_data_location(f"{self._token()}.parquet", directory)
 
@@ -249,7 +249,7 @@ class Files:
 
         try:
             return collect({ids[path] for path in _columns_without_bounds(footer)})
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             # pyiceberg cannot express every bound, such as a time after the year 9999.
             return collect(set(plan))
 

@@ -156,7 +156,7 @@ class Partitioner:
         # Taking from several chunks would join them again for each partition.
         rows = rows.combine_chunks()
         names = [f"key_{number}" for number in range(len(keys))]
-        numbered = pa.table([*keys, pa.arange(0, len(rows))], names=[*names, "row"])  # type: ignore[attr-defined]  # the stubs lack it
+        numbered = pa.table([*keys, pa.arange(0, len(rows))], names=[*names, "row"])
         groups: Any = numbered.group_by(names, use_threads=False).aggregate([("row", "list")])
         for at in range(len(groups)):
             values = self._values([groups[name][at] for name in names])

@@ -93,7 +93,7 @@ class Topic(Protocol):
         start: PartitionPosition,
         end: PartitionPosition,
         passed_tombstones: tuple[int, int] | None,
-    ) -> AsyncGenerator[tuple[Rows, PartitionPosition], None]:
+    ) -> AsyncGenerator[tuple[Rows, PartitionPosition]]:
         """Yield the committed messages, each batch with the position after its last one.
 
         An empty batch at the end has the position that was reached.

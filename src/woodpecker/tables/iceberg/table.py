@@ -123,7 +123,7 @@ class BlockingTable:
             self._closing.callback(self._catalog.close)
         try:
             table = self._load()
-        except (exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError):
+        except exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError:
             if not may_create:
                 raise exceptions.NoSuchTableError from None
             table = self._create()

@@ -7,11 +7,11 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 import pyarrow as pa
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.threads import Lane, Threads
 from woodpecker.errors import Unavailable
 from woodpecker.tables.iceberg import Appended
@@ -21,8 +21,6 @@ from woodpecker.tables.iceberg.fields import Origin
 from woodpecker.tables.iceberg.files import BUFFER_BYTES
 from woodpecker.tables.iceberg.ports import Batch
 from woodpecker.tables.iceberg.table import BlockingTable, Wanted
-
-T = TypeVar("T")
 
 # pyiceberg sets no time limit on its requests, and ``rest.py`` adds one only for REST catalogs.
 CATALOG_TIMEOUT_S = 60.0
@@ -84,7 +82,7 @@ class ThreadedTable:
         with suppress(Unavailable):
             await self._result(closing, CLOSE_TIMEOUT_S)
 
-    def _start(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def _start[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         def run() -> T:
             with translated(self._name):
                 return work()
@@ -94,7 +92,7 @@ class ThreadedTable:
         result.add_done_callback(asyncio.Future.exception)
         return result
 
-    async def _call(self, work: Callable[[], T], timeout_s: float) -> T:
+    async def _call[T](self, work: Callable[[], T], timeout_s: float) -> T:
         await self._wait_for_writes(0)
         if self._stuck is not None:
             raise self._stuck
@@ -107,13 +105,13 @@ class ThreadedTable:
             await self._result(writes[0][0], FILES_TIMEOUT_S)
             writes.popleft()
 
-    async def _result(self, result: asyncio.Future[T], timeout_s: float) -> T:
+    async def _result[T](self, result: asyncio.Future[T], timeout_s: float) -> T:
         """Wait for as long as uploads advance, and otherwise for ``timeout_s``."""
         while not self._stuck:
             steps = self._table.steps
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
-                    return await asyncio.shield(result)
+                    return await share_of(result)
             if steps == self._table.steps:
                 self._stuck = Unavailable(
                     f"table {self._name}: its catalog or its storage has not answered for "

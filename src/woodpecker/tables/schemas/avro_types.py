@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import date
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
-from typing import Any, TypeAlias
+from typing import Any
 
 # A name, a union, or a definition.
-AvroType: TypeAlias = str | list[Any] | dict[str, Any]
-_Reader: TypeAlias = Callable[[Any, dict[str, Any], object], object]
+type AvroType = str | list[Any] | dict[str, Any]
+type _Reader = Callable[[Any, dict[str, Any], object], object]
 
 RECORDS = ("record", "error")
 RECORD_NAME = "_record_name"
@@ -90,7 +90,7 @@ def _adapt_decimal(kind: dict[str, Any]) -> None:
     """Accept any scale, since Kafka Connect writes such schemas. Without numbers, keep the bytes."""
     try:
         precision, scale = int(str(kind["precision"])), int(str(kind.get("scale", 0)))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return
     if abs(scale) < 1 << 31:
         precision = precision if precision > 0 else MAX_PREC

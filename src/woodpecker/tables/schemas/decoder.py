@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from typing import TypeAlias
 
 import msgspec
 
@@ -35,7 +34,7 @@ class JsonSchema:
             raise ValueError(str(error)) from None
 
 
-Schema: TypeAlias = AvroSchema | JsonSchema
+Schema = AvroSchema | JsonSchema
 
 
 def schema_id_of(data: bytes | None) -> int | None:

@@ -12,7 +12,6 @@ from copy import copy
 from dataclasses import KW_ONLY
 from http import HTTPStatus
 from http.client import HTTPException, IncompleteRead
-from typing import TypeVar
 from urllib.error import HTTPError, URLError
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 from urllib.request import Request
@@ -30,8 +29,6 @@ PAUSES_S = (0.25, 0.5, 1.0)
 LONGEST_PAUSE_S = 5.0
 RESPONSE_BYTES = 16 << 20
 ACCEPT = "application/vnd.schemaregistry.v1+json, application/json"
-
-Answer = TypeVar("Answer")
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -193,7 +190,7 @@ class RegistryClient:
         path = f"/subjects/{quote(subject, safe='')}/versions/{version}?deleted=true"
         return self._get(path, f"version {version} of subject {subject!r}", Registered)
 
-    def _get(self, path: str, what: str, kind: type[Answer]) -> Answer:
+    def _get[Answer](self, path: str, what: str, kind: type[Answer]) -> Answer:
         pauses_s = iter(PAUSES_S)
         while True:
             try:
@@ -203,7 +200,7 @@ class RegistryClient:
                     raise failure.error from None
                 time.sleep(min(max(pause_s, failure.pause_s), LONGEST_PAUSE_S))
 
-    def _get_once(self, path: str, what: str, kind: type[Answer]) -> Answer:
+    def _get_once[Answer](self, path: str, what: str, kind: type[Answer]) -> Answer:
         request = Request(self._address + path, headers=self._headers)  # noqa: S310  only HTTP(S)
         try:
             try:
@@ -228,7 +225,7 @@ class RegistryClient:
             )
             was_cut = isinstance(reason, ConnectionResetError | BrokenPipeError | IncompleteRead)
             raise (_PassingError(outage) if was_cut else outage) from None
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             raise ForeignAnswer(f"{self} did not respond with a schema: check its URL") from None
 
     def _refusal(self, status: int, body: bytes, what: str) -> WoodpeckerError:
@@ -262,7 +259,7 @@ def _tls_context(registry: SchemaRegistry) -> ssl.SSLContext:
         if ca is None:
             context = ssl.create_default_context()
         else:
-            # From Python 3.13 on, the default context demands extensions that many private CAs lack.
+            # The default context demands extensions that many private CAs lack.
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.load_verify_locations(ca)
         if certificate is not None:

@@ -218,5 +218,5 @@ def _answers(url: str) -> bool:
     except HTTPError as error:
         error.close()
         return error.code < 500
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False

@@ -132,7 +132,7 @@ class Relay:
         try:
             if not self._is_cut:
                 await self._connect(reader, writer)
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             pass  # the connection ends; whoever used it sees that
         finally:
             self._connections.discard(task)

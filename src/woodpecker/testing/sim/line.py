@@ -11,14 +11,13 @@ import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from woodpecker.errors import AlreadyExists, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.testing.sim.loop import Process, SimLoop
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import Fault, Weather
 
-T = TypeVar("T")
 SLOW_MS = (500.0, 15_000.0)
 
 
@@ -95,7 +94,7 @@ class Line:
         self._out = f"{process.name} -> {server.name}"
         self._back = f"{server.name} -> {process.name}"
 
-    async def ask(
+    async def ask[T](
         self,
         what: str,
         text: str,
@@ -209,7 +208,7 @@ class Line:
         request.answer.set_exception(error)
 
 
-def now(work: Awaitable[T]) -> T:
+def now[T](work: Awaitable[T]) -> T:
     """The result of a coroutine that never waits: stores in memory answer at once."""
     steps = work.__await__()
     try:

@@ -17,11 +17,9 @@ import sys
 import warnings
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.testing.virtual import Hang, VirtualLoop
-
-T = TypeVar("T")
 
 _CURRENT: contextvars.ContextVar[Process | None] = contextvars.ContextVar("process", default=None)
 CLOSINGS = 100  # ``finally`` blocks that wait, one inside the other
@@ -45,7 +43,7 @@ class Process:
     def __repr__(self) -> str:
         return f"<{self.name}>"
 
-    def start(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Run ``work`` as a task of this process."""
         task = self._loop.create_task(work, name=f"{self.name}: {name}", context=self._context)
         self.tasks.append(task)

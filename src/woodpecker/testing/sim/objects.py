@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Closed, OutcomeUnknown, Unavailable
@@ -21,7 +20,6 @@ from woodpecker.testing.sim.line import Line, now
 from woodpecker.testing.sim.trace import kind_of, name_of
 from woodpecker.testing.sim.weather import READ_FAULTS, WRITE_FAULTS, Fault
 
-T = TypeVar("T")
 CREATE_FAULTS = (*WRITE_FAULTS, Fault.REPEATED)
 
 
@@ -189,11 +187,11 @@ class SimObjectStore:
     async def close(self) -> None:
         self._is_closed = True
 
-    async def _read(self, what: str, text: str, effect: Callable[[], T]) -> T:
+    async def _read[T](self, what: str, text: str, effect: Callable[[], T]) -> T:
         self._check_open()
         return await self._line.ask(what, text, effect, possible=READ_FAULTS, is_write=False)
 
-    async def _write(
+    async def _write[T](
         self, what: str, text: str, effect: Callable[[], T], possible: Sequence[Fault]
     ) -> T:
         self._check_open()

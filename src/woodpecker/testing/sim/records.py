@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Closed
@@ -14,7 +13,6 @@ from woodpecker.testing.sim.line import Line, now
 from woodpecker.testing.sim.trace import kind_of, name_of, value_of
 from woodpecker.testing.sim.weather import READ_FAULTS, WRITE_FAULTS, Fault
 
-T = TypeVar("T")
 WATCH_LATE_MS = 8_000.0
 
 
@@ -108,7 +106,7 @@ class SimMetadata(LeasesAsRecords):
             await self._leases.close()
             self._is_closed = True
 
-    async def _read(self, what: str, text: str, effect: Callable[[], T]) -> T:
+    async def _read[T](self, what: str, text: str, effect: Callable[[], T]) -> T:
         self._check_open()
         return await self._line.ask(what, text, effect, possible=READ_FAULTS, is_write=False)
 

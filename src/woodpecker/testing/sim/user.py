@@ -10,7 +10,7 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.log.client import Client
 from woodpecker.testing.sim.loop import SimLoop, simulated_loop
@@ -18,7 +18,6 @@ from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import OBJECT_FAULTS, RECORD_FAULTS, Fault, Weather
 from woodpecker.testing.sim.world import PlainMachine, PlainWorld
 
-T = TypeVar("T")
 TRACE_LINES = 60
 
 
@@ -38,7 +37,7 @@ class SimulatedProcess:
         """A client of the simulated store, as ``woodpecker.connect`` returns; use it as ``async with``."""
         return self._machine.client(background=background)
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run ``work`` in this process. Await the task to learn how it ended.
 
         An exception that nobody has awaited fails the scenario.

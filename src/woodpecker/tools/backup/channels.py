@@ -353,7 +353,9 @@ class ChannelRestore:
                 name for name in old.single_subscriptions if name not in left_out
             ),
         )
-        spans = map(span_of, self._sources, (partition.vcid for partition in self._partitions))
+        spans = map(
+            span_of, self._sources, (partition.vcid for partition in self._partitions), strict=False
+        )
         return ages.of_topic(topic, filter(None, spans))
 
     def _first_fold(self, topic: VchannelRecord, first: int) -> Fold:

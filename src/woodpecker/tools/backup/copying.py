@@ -250,7 +250,7 @@ async def _size(client: Client, name: str) -> int:
     try:
         manifest = await client.environment.catalog.read(name)
         objects = await (await client.open_log(name)).objects.list()
-    except (NotFound, Corrupt):
+    except NotFound, Corrupt:
         return 0
     segments = sum(page.bytes for page in manifest.pages) + sum(s.bytes for s in manifest.segments)
     return segments + sum(obj.size for obj in objects)

@@ -8,7 +8,6 @@ from collections.abc import Set as AbstractSet
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
@@ -57,8 +56,6 @@ IN_JOURNALS = (
 )
 
 _log = logging.getLogger("woodpecker.backup")
-
-T = TypeVar("T")
 
 
 class SplitMeanwhile(Exception):
@@ -165,7 +162,7 @@ class Plan:
             lambda name: plan_alone(self._env, self._held[name][0]), self.pchannels.keys()
         )
 
-    async def _for_each(
+    async def _for_each[T](
         self, work: Callable[[str], Awaitable[T]], names: AbstractSet[str]
     ) -> dict[str, T]:
         """Do the work for each log that is not lost yet, and return the results of the others."""

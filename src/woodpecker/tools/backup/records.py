@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from woodpecker.log.metadata.base import MetadataStore
 from woodpecker.streaming.codec import records as codec
@@ -20,7 +19,6 @@ from woodpecker.streaming.metadata.store import StreamRecords
 LISTED_AT_ONCE = 1_000
 
 Values = Mapping[str, bytes]  # The records of the streaming service, by key.
-R = TypeVar("R")
 
 
 async def read_values(records: StreamRecords, earlier: Values) -> dict[str, bytes]:
@@ -137,17 +135,17 @@ def layout_of(values: Values) -> LayoutRecord:
     return one_of(values, codec.LAYOUT) or LayoutRecord()
 
 
-def all_of(values: Values, table: codec.Table[R]) -> list[R]:
+def all_of[R](values: Values, table: codec.Table[R]) -> list[R]:
     found = values.items()
     return [decoded(value, table, key) for key, value in found if key.startswith(table.prefix)]
 
 
-def one_of(values: Values, key: codec.Key[R]) -> R | None:
+def one_of[R](values: Values, key: codec.Key[R]) -> R | None:
     value = values.get(key.path)
     return None if value is None else codec.decode(value, key.type, where=key.path)
 
 
-def decoded(value: bytes, table: codec.Table[R], key: str) -> R:
+def decoded[R](value: bytes, table: codec.Table[R], key: str) -> R:
     return codec.decode(value, table.type, where=key)
 
 

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanage
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
-from typing import BinaryIO, Protocol, TypeVar
+from typing import BinaryIO, Protocol
 
 from woodpecker.base.host.file_names import file_for
 from woodpecker.base.host.local_paths import local_path
@@ -26,8 +26,6 @@ from woodpecker.tools.backup.core.place_format import MARK_BYTES
 from woodpecker.tools.backup.index import INDEX, LOGS, Index, read_index
 from woodpecker.tools.backup.place import BackupRepository
 from woodpecker.tools.backup.stored_logs import Extent, StoredLog
-
-T = TypeVar("T")
 
 
 class Source(Protocol):
@@ -97,7 +95,7 @@ async def open_directory(directory: Path) -> DirectorySource:
     return await run_on_path(directory, partial(DirectorySource, directory))
 
 
-async def _in_file(path: Path, work: Callable[[BinaryIO], T]) -> T:
+async def _in_file[T](path: Path, work: Callable[[BinaryIO], T]) -> T:
     def run() -> T:
         with path.open("rb") as file:
             return work(file)

@@ -6,7 +6,6 @@ import traceback
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TypeVar
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import with_retries
@@ -51,8 +50,6 @@ from woodpecker.tools.mirror.core.rules import (
 from woodpecker.tools.mirror.core.settings import CopiedSettings, changes, without_mode
 from woodpecker.tools.mirror.source import Source, SourcePartition, SourceTopic, grouped
 
-T = TypeVar("T")
-
 # NotFound means that a topic was deleted here, which the next listing shows.
 TRANSIENT = (Unavailable, OutcomeUnknown, NotWritten, NotFound)
 AT_ONCE = 32  # topics or groups
@@ -80,7 +77,7 @@ class Link:
     runtime: Runtime
     keeps_modes: bool = True
 
-    async def patiently(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def patiently[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat ``attempt`` while leaders change. A source that never answered fails at once."""
         if not self.source.router.brokers:
             await self.source.topics()

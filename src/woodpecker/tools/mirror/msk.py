@@ -48,7 +48,7 @@ class MskSigner:
                 )
             else:
                 text, _ = MSKAuthTokenProvider.generate_auth_token(region)
-        except (AttributeError, ValueError, exceptions.NoCredentialsError):
+        except AttributeError, ValueError, exceptions.NoCredentialsError:
             # The signer does not check whether the SDK has found any keys.
             raise InvalidRequest(
                 f"{failure}, because there are no AWS credentials: set AWS_ACCESS_KEY_ID and "

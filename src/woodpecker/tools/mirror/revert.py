@@ -10,7 +10,6 @@ from collections import defaultdict
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable, WoodpeckerError
@@ -51,8 +50,6 @@ from woodpecker.tools.mirror.source_groups import (
     stable_offsets,
     subscribed_topics,
 )
-
-T = TypeVar("T")
 
 HAS_MEMBERS = (Error.UNKNOWN_MEMBER_ID, Error.NON_EMPTY_GROUP, Error.GROUP_SUBSCRIBED_TO_TOPIC)
 
@@ -307,7 +304,7 @@ class Revert:
             )
 
 
-def _by_topic(items: Iterable[tuple[str, T]]) -> Iterable[tuple[str, list[T]]]:
+def _by_topic[T](items: Iterable[tuple[str, T]]) -> Iterable[tuple[str, list[T]]]:
     found = defaultdict[str, list[T]](list)
     for topic, item in items:
         found[topic].append(item)

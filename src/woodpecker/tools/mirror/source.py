@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
@@ -19,8 +19,6 @@ from woodpecker.kafka.wire.records_api import READ_COMMITTED
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.tools.mirror.core.settings import CopiedSettings, copied_settings
-
-T = TypeVar("T")
 
 FETCH_WAIT_MS = 200
 # Waiting for this much keeps a trickle of messages from causing a write for each of them.
@@ -315,7 +313,7 @@ def require(code: int, action: str) -> None:
         raise error_of(code, action)
 
 
-def grouped(
+def grouped[T](
     partitions: Iterable[SourcePartition], key: Callable[[SourcePartition], T]
 ) -> dict[T, list[SourcePartition]]:
     """Group partitions by a key, and keep their order."""

@@ -55,7 +55,7 @@ class TokenEndpoint:
         try:
             # Some endpoints send the lifetime as a string.
             issued = msgspec.json.decode(self._post(), type=_Issued, strict=False)
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             raise InvalidRequest(f"{self} did not respond with a token: check its URL") from None
         text = checked_token(issued.access_token, str(self))
         return Token(text, issued.expires_in or lifetime_s(text, now_s))

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterator
 from dataclasses import replace
-from typing import TypeVar
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Conflict
@@ -74,8 +73,6 @@ UNKNOWN = (
     "whether a later subscription was for partition 0 alone. It is extended to all partitions",
     "later broadcasts. Repeating one sends it again, and an unfinished one stays incomplete",
 )
-
-R = TypeVar("R")
 
 
 async def plan_service(
@@ -218,7 +215,7 @@ async def _close_segments(env: Environment) -> None:
     await in_pool(close, list((await service_manifests(env)).values()), LOGS_AT_ONCE)
 
 
-async def _put(records: StreamRecords, key: codec.Key[R], record: R) -> None:
+async def _put[R](records: StreamRecords, key: codec.Key[R], record: R) -> None:
     await records.change(key, lambda _: record)
 
 

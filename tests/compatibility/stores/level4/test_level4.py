@@ -19,9 +19,7 @@ ARCHIVE = Path(__file__).with_name("d1b090a.tar.xz")
 @pytest.fixture
 def unpacked(tmp_path):
     with tarfile.open(ARCHIVE) as archive:
-        # The archive is our own, and Python 3.11.2 has no argument for this.
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(tmp_path)
+        archive.extractall(tmp_path, filter="fully_trusted")
     return tmp_path
 
 

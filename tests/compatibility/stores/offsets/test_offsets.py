@@ -17,8 +17,7 @@ STORES = sorted(Path(__file__).parent.glob("*.tar.xz"))
 @pytest.mark.parametrize("path", STORES, ids=lambda path: path.name.removesuffix(".tar.xz"))
 async def test_offsets_sessions_and_groups_go_on(path, tmp_path):
     with tarfile.open(path) as archive:
-        archive.extraction_filter = lambda member, _: member  # our own archive; no flag in 3.11.2
-        archive.extractall(tmp_path)
+        archive.extractall(tmp_path, filter="fully_trusted")
     before = json.loads((tmp_path / "contents.json").read_text())
     async with ports_of(f"file://{tmp_path}/store") as ports:
         assert json.loads(json.dumps(await contents_of(ports))) == before

@@ -27,8 +27,7 @@ async def contents(url):
 )
 def test_every_backup_is_restored(packed, tmp_path):
     with tarfile.open(packed) as archive:
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(tmp_path)
+        archive.extractall(tmp_path, filter="fully_trusted")
     place, anybody = (tmp_path / "place").as_uri(), Cli(None)
     names = anybody.json("backups", "verify", place)["backups"]
     for name, entries in zip(names, ([b"first"], [b"first", b"second"]), strict=True):

@@ -42,9 +42,7 @@ def produce(options, topic, value, **more):
 async def service(request, tmp_path):
     """The Kafka address of a server on the stored store, or on one restored from its backup."""
     with tarfile.open(ARCHIVE) as archive:
-        # The archive is our own, and Python 3.11.2 has no argument for this.
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(tmp_path)
+        archive.extractall(tmp_path, filter="fully_trusted")
     if request.param == "backup":
         (tmp_path / "store").rename(tmp_path / "original")
         ask(tmp_path / "store", "restore", str(tmp_path / "backup"))

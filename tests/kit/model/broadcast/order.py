@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tests.kit.model.checker import Model
 
@@ -17,8 +17,6 @@ from woodpecker.streaming.core.channels import broadcasts
 
 PARTITIONS = (0, 1)
 LISTED, PENDING, TOMBSTONE = "listed", "pending", "tombstone"
-
-T = TypeVar("T")
 
 
 class Due(NamedTuple):
@@ -136,5 +134,5 @@ class OrderModel(Model[World]):
             yield f"partition {partition} has {number}", world._replace(logs=logs)
 
 
-def _put(items: tuple[T, ...], at: int, item: T) -> tuple[T, ...]:
+def _put[T](items: tuple[T, ...], at: int, item: T) -> tuple[T, ...]:
     return (*items[:at], item, *items[at + 1 :])

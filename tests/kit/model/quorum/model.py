@@ -181,7 +181,7 @@ class QuorumModel:
     def _writer(self, code: int, members: Code) -> Iterator[tuple[Move, Code]]:
         links = tuple(map(self._link, members))
         for move, world, changes in self._written(code, links):
-            yield move, (world, *map(self._linked, members, changes))
+            yield move, (world, *map(self._linked, members, changes, strict=False))
 
     def _find_link(self, member: int) -> Link:
         return self._writer_moves.link(self._members.values[member])

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tests.kit.model.quorum.node import Node
 
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.segment_copy import Vote
 from woodpecker.log.rules.silent_writers import Report
-
-T = TypeVar("T")
 
 IDLE, ASKING, DECIDED, DONE = "idle", "asking", "decided", "done"  # phases of a taker
 HOLDER, SHORT = "holder", "short"  # what a taker that has decided knows of a member
@@ -63,7 +61,7 @@ class Member(NamedTuple):
         return self._replace(told=NO_BLOCK, acked=NO_BLOCK, is_lost=False)
 
 
-class Table(Generic[T]):
+class Table[T]:
     """Values by number: equal values have the same one."""
 
     def __init__(self) -> None:

@@ -229,7 +229,7 @@ class SavingModel(Model[State]):
         assert saver.head is not None
         if step == BEGIN:
             record = self.begun(record, saver.lease, record.keep)
-            ends = tuple(map(max, state.ends, self.seqs[at]))
+            ends = tuple(map(max, state.ends, self.seqs[at], strict=False))
             after = state._replace(record=record, ends=ends, heads=state.heads | {saver.head})
             return (after, saver) if record.saving == saver.lease else (state, stopped)
         if step in (UPLOAD, HEAD):
@@ -263,7 +263,7 @@ class SavingModel(Model[State]):
         heads = {head.number: head for head in self._heads(state, rules.needed(record))}
         starts = state.starts
         if (number := self.held_from(record, 0)) not in (rules.START, self.cut_off):
-            starts = tuple(map(max, starts, _seqs(heads[number])))
+            starts = tuple(map(max, starts, _seqs(heads[number]), strict=False))
         doomed = garbage.garbage(self.sweep_of(record, FOLDER, heads), state.objects)
         return state._replace(starts=starts, objects=state.objects - {*doomed}, releaser=Actor())
 

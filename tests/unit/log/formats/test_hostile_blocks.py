@@ -88,7 +88,7 @@ def test_any_forged_length_is_refused_before_memory_is_taken_for_it(value: int) 
         struct.pack_into("<I", forged, offset, value)
         try:
             read_all(resign_block(forged))
-        except (Corrupt, InvalidRequest):
+        except Corrupt, InvalidRequest:
             refused += 1
     _, peak_bytes = tracemalloc.get_traced_memory()
     tracemalloc.stop()

@@ -147,7 +147,7 @@ def test_forged_numbers_in_the_footer(value: int) -> None:
         struct.pack_into("<I", forged, offset, value)
         try:
             footer, index, _ = read_tail(resign_end(forged, FOOTER_BYTES))
-        except (Corrupt, InvalidRequest):
+        except Corrupt, InvalidRequest:
             continue
         assert len(index) == footer.block_count == 3
 

@@ -48,7 +48,9 @@ def test_a_segment_is_young_exactly_while_nothing_is_due():
     for size, blocks, age in product((0, 799, 800, 1000), range(12), (0, 59_999, 60_000)):
         due = is_due(OPTIONS, size_bytes=size, blocks=blocks, age_ms=age)
         nearly = should_prepare(OPTIONS, size_bytes=size, blocks=blocks)
-        assert all(map(lt, (size, blocks, age), young_below(OPTIONS))) is not (due or nearly)
+        assert all(map(lt, (size, blocks, age), young_below(OPTIONS), strict=False)) is not (
+            due or nearly
+        )
 
 
 def test_some_moves_at_once_then_one_now_and_then():

@@ -139,7 +139,7 @@ def test_a_column_comes_back_and_torn_or_flipped_ones_do_no_harm(column: StreamC
             flipped[at] ^= 1 << bit
             try:
                 other = decode_column(bytes(flipped))
-            except (Corrupt, InvalidRequest):
+            except Corrupt, InvalidRequest:
                 continue
             assert other.term >= 0
             assert encode_column(other)
@@ -162,7 +162,7 @@ def test_every_kind_of_body_is_tried() -> None:
 def test_any_bytes(data: bytes, front: bytes) -> None:
     try:
         decode_column(front + data)
-    except (Corrupt, InvalidRequest):
+    except Corrupt, InvalidRequest:
         return
 
 

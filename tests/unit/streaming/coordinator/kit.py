@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.kit.faulty import Faults, FaultyMetadata
 
@@ -44,8 +44,6 @@ from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork, MemoryServer
 from woodpecker.streaming.transport.services import Services
 from woodpecker.testing.virtual import VirtualRuntime
-
-Reply = TypeVar("Reply")
 
 HOLDING = ("opening", "replaying", "serving", "closing")
 
@@ -184,7 +182,7 @@ class FakeNode:
             except TimeoutError:
                 pass
 
-    async def manage(self, request: Request[Reply]) -> Reply:
+    async def manage[Reply](self, request: Request[Reply]) -> Reply:
         if isinstance(request, AppendControl) and request.broadcasts:
             single = replace(request, kind="broadcast", broadcasts=())
             places = [
@@ -209,7 +207,7 @@ class FakeNode:
     async def consume(self, stream: Any) -> None:
         raise AssertionError
 
-    async def handle(self, request: Request[Reply]) -> Reply:
+    async def handle[Reply](self, request: Request[Reply]) -> Reply:
         self.requests.append(request)
         if isinstance(request, ListQueues):
             return QueueReports(queues=[])  # type: ignore[return-value]
@@ -417,7 +415,7 @@ class World:
     async def node_info(self, name: str) -> NodeInfo:
         return next(node for node in (await self.state()).nodes if node.node == name)
 
-    async def ask(self, request: Request[Reply]) -> Reply:
+    async def ask[Reply](self, request: Request[Reply]) -> Reply:
         """Of whoever leads."""
         leader = next(c for c in self.coordinators.values() if c.leadership is not None)
         return await leader.assign(request)

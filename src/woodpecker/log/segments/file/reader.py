@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar
 
 from woodpecker.base.runtime.pace import Pace
 from woodpecker.base.runtime.threads import Lane
@@ -29,8 +28,6 @@ from woodpecker.log.segments.file.recovery import (
 from woodpecker.log.segments.file.side import SideFile, SideFileOwner
 from woodpecker.log.segments.file.wake import Wakes
 from woodpecker.log.segments.file.walk import Bound, Walk
-
-T = TypeVar("T")
 
 # Checking blocks holds the interpreter lock, so a step over many small ones would delay appends.
 _BLOCKS_A_STEP = 32
@@ -226,25 +223,25 @@ class FileSource:
         if self._file is None or self._is_closed:
             await self._start(lambda: None)
 
-    def _start(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def _start[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Have a thread do ``work`` on the open files."""
         if self._is_closed:
             raise Closed(f"this reader of {self._data_path} is closed")
         return self._limited(self._lane.start(lambda: self._on_lane(work)))
 
-    def _limited(self, result: asyncio.Future[T]) -> asyncio.Future[T]:
+    def _limited[T](self, result: asyncio.Future[T]) -> asyncio.Future[T]:
         """Fail ``result`` at the time limit. Its work still runs when the mount returns."""
         if self._timeout_s is not None:
             timer = result.get_loop().call_later(self._timeout_s, self._give_up, result)
             result.add_done_callback(lambda _: timer.cancel())
         return result
 
-    def _give_up(self, result: asyncio.Future[T]) -> None:
+    def _give_up[T](self, result: asyncio.Future[T]) -> None:
         if not result.done():
             text = f"{self._data_path} has not answered in time; check the disk or mount"
             result.set_exception(Unavailable(text))
 
-    def _on_lane(self, work: Callable[[], T]) -> T:
+    def _on_lane[T](self, work: Callable[[], T]) -> T:
         try:
             if self._file is None:
                 self._open()

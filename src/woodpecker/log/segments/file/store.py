@@ -12,7 +12,6 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from woodpecker.base.host.directories import make_directory, sync_directory
 from woodpecker.base.host.filesystems import IN_PLACE_FILE_SYSTEMS
@@ -40,8 +39,6 @@ from woodpecker.log.segments.file.spares import Spares
 from woodpecker.log.segments.file.wake import Wakes
 from woodpecker.log.segments.file.writer import Disk, FileWriter, open_writers_limit
 from woodpecker.log.storage.base import ObjectStore
-
-T = TypeVar("T")
 
 _WRITING_THREADS = 4  # concurrent disk writes; more would only queue in the disk
 _OTHER_THREADS = 4  # for opening, reading and recovery, so that writes never wait for those
@@ -320,7 +317,9 @@ class FileSegments:
         if self._read_only:
             raise InvalidRequest(f"{self._directory.path} was opened for reading only")
 
-    async def _run(self, work: Callable[[], T], discard: Callable[[T], object] | None = None) -> T:
+    async def _run[T](
+        self, work: Callable[[], T], discard: Callable[[T], object] | None = None
+    ) -> T:
         try:
             async with asyncio.timeout(self._timeout_s):
                 return await self._others.run(work, discard)

@@ -28,7 +28,7 @@ async def check_gap(
     try:
         data, _ = await objects.get(last, start=0, length=HEADER_BYTES)
         header = parse_header(data, where=last)
-    except (NotFound, Corrupt):
+    except NotFound, Corrupt:
         return
     if not proves_loss(end_seq=end_seq, later_lac=header.lac):
         return

@@ -114,7 +114,7 @@ class ObjectSegments:
         try:
             async for _ in source.blocks(ref.segment.base_seq):
                 blocks += 1
-        except (Corrupt, NotFound):
+        except Corrupt, NotFound:
             pass
         blocks = min(blocks, count)
         return await self._describe(ref, blocks) if blocks else NOTHING
@@ -267,7 +267,7 @@ class _Walker:
             await self._objects.create(self._key(number), self._mark)
         except AlreadyExists:
             return await self._look(number)
-        except (OutcomeUnknown, Unavailable):
+        except OutcomeUnknown, Unavailable:
             if self._backoff.failures >= MARK_TRIES:
                 raise Unavailable(
                     f"{self._objects.url}: no definite answer to {MARK_TRIES} tries to fence segment "

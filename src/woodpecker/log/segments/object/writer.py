@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -30,8 +30,6 @@ from woodpecker.log.segments.base import TAKEN_OVER, ReadManifest
 from woodpecker.log.segments.object.link import BucketLink
 from woodpecker.log.segments.object.tail import ObjectTail, Tails
 from woodpecker.log.storage.base import Buffer, ObjectStore
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -259,7 +257,7 @@ class ObjectSegmentWriter:
                     return rules.Fate(state=segment.state, mine=mine, end_block=end)
         return rules.Fate(state=None, mine=False)
 
-    async def _retry_read(self, number: int, ask: Callable[[], Awaitable[T]]) -> T | None:
+    async def _retry_read[T](self, number: int, ask: Callable[[], Awaitable[T]]) -> T | None:
         """Retry ``ask`` until it succeeds. Return None if block ``number`` fails meanwhile.
 
         A failed read never counts as a result, not even for a manifest in a newer format.

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from woodpecker.base.runtime.retry import delay_ms
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.errors import (
     ALL_ERRORS,
@@ -203,7 +204,7 @@ class Peer:
         if self._outcome is None:
             self._outcome = asyncio.get_running_loop().create_future()
         self._run()
-        await asyncio.shield(self._outcome)
+        await share_of(self._outcome)
         if self.link is None:
             raise self._refusal()
         return self.link

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.runtime.waves import together
 from woodpecker.errors import (
@@ -189,7 +190,7 @@ class QuorumSource:
         for index in self._members():
             try:
                 found = await self._seq_at(index, timestamp_us)
-            except (NotFound, Closed):
+            except NotFound, Closed:
                 raise
             except WoodpeckerError as error:
                 failures.append(str(error))
@@ -281,7 +282,7 @@ class QuorumSource:
         for index in self._members():
             try:
                 shown = await self._fetch_from(index, first, seq, before, max_bytes)
-            except (NotFound, Closed):
+            except NotFound, Closed:
                 raise
             except WoodpeckerError as error:
                 damage = error if isinstance(error, Corrupt) else damage
@@ -354,7 +355,7 @@ class QuorumSource:
         for index in self._members():
             try:
                 return await self._visible_at(index)
-            except (NotFound, Closed):
+            except NotFound, Closed:
                 raise
             except WoodpeckerError as error:
                 failed.append(error)
@@ -382,7 +383,7 @@ class QuorumSource:
             try:
                 answer = await self._copies.ask(index, request, timeout_ms=wait_ms + READ_MS)
                 shown = self._shown(index, answer, first, self._before)
-            except (NotFound, Closed):
+            except NotFound, Closed:
                 raise
             except WoodpeckerError as error:
                 failed.append(str(error))
@@ -426,7 +427,7 @@ class QuorumSource:
         try:
             message = (await self._copies.ask(index, request, timeout_ms=READ_MS)).message
             await self._visible_at(index)
-        except (NotFound, Closed):
+        except NotFound, Closed:
             raise
         except WoodpeckerError:
             return None
@@ -436,7 +437,7 @@ class QuorumSource:
     async def _in_time(self, moved: asyncio.Future[None], left_ms: float) -> bool:
         try:
             async with asyncio.timeout(left_ms / 1000):
-                await asyncio.shield(moved)
+                await share_of(moved)
         except TimeoutError:
             return False
         return True

@@ -222,7 +222,7 @@ class Recovery:
             first = 0 if short is None else short.number + 1
             try:
                 await self._repair(holders, index, first, tip.number)
-            except (NotFound, Closed):
+            except NotFound, Closed:
                 raise
             except WoodpeckerError as error:
                 self._why[index] = str(error)
@@ -258,7 +258,7 @@ class Recovery:
         while holders:
             try:
                 blocks = await self._copies.read(holders[0], first, limit=end, max_bytes=max_bytes)
-            except (NotFound, Closed):
+            except NotFound, Closed:
                 raise
             except WoodpeckerError as error:
                 self._why[holders[0]] = str(error)
@@ -278,7 +278,7 @@ class Recovery:
             )
             try:
                 await self._copies.ask(holders[0], request, timeout_ms=UPLOAD_MS)
-            except (NotFound, Closed):
+            except NotFound, Closed:
                 raise
             except WoodpeckerError as error:
                 self._why[holders[0]] = str(error)
@@ -312,7 +312,7 @@ class Recovery:
         while first <= end:
             try:
                 blocks = await self._copies.read(holders[0], first, limit=end, facts_only=True)
-            except (NotFound, Closed):
+            except NotFound, Closed:
                 raise
             except WoodpeckerError as error:
                 self._why[holders[0]] = str(error)

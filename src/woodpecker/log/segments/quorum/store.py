@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.log.formats.messages import Tell
@@ -114,7 +115,7 @@ class QuorumSegments:
                     break
                 try:
                     async with asyncio.timeout(patience_ms / 1000):
-                        await asyncio.gather(*(asyncio.shield(task) for task in tasks))
+                        await asyncio.gather(*(share_of(task) for task in tasks))
                     break
                 except TimeoutError:
                     continue

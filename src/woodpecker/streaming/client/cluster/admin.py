@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import NotFound
@@ -17,8 +16,6 @@ from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import Channel, Request
 from woodpecker.streaming.requests.splits import RebalancePlan
 from woodpecker.streaming.settings import DEFAULTS
-
-Reply = TypeVar("Reply")
 
 
 class AdminClient:
@@ -52,11 +49,13 @@ class AdminClient:
         """Stop following the map."""
         await self._env.routing.close()
 
-    async def ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
+    async def ask[Reply](
+        self, request: Request[Reply], what: str, *, changes: bool = False
+    ) -> Reply:
         """Ask the coordinator. Raises: as ``client.calls.ask_coordinator``."""
         return await ask_coordinator(self._env, request, what, changes=changes)
 
-    async def ask_owner(self, pchannel: str, request: Request[Reply], what: str) -> Reply:
+    async def ask_owner[Reply](self, pchannel: str, request: Request[Reply], what: str) -> Reply:
         """Ask the leader of a pchannel. Raises: as ``client.calls.ask_owner``."""
         return await ask_owner(self._env, pchannel, request, what)
 

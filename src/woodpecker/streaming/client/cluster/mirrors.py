@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.waves import together
@@ -39,8 +38,6 @@ from woodpecker.streaming.requests.mirror import (
     PromoteMirror,
     RevertMirror,
 )
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,7 +181,7 @@ class Mirrors:
             changes=True,
         )
 
-    async def _ask_leaders(
+    async def _ask_leaders[T](
         self,
         items: Sequence[tuple[Channel, T]],
         make: Callable[[str, list[T]], Request[MirroredPartitions]],

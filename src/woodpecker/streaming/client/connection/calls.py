@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from woodpecker.errors import Closed, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.connection.failures import HANDLED, as_error
@@ -24,10 +24,8 @@ ADVICE = (
 )
 REACH_MS = 3_000
 
-Reply = TypeVar("Reply")
 
-
-async def ask_owner(
+async def ask_owner[Reply](
     env: Environment,
     pchannel: str,
     request: Request[Reply] | Callable[[MapEntry], Request[Reply]],
@@ -64,7 +62,7 @@ async def ask_owner(
     return await question.until_answered(once, spent_ms)
 
 
-async def ask_coordinator(
+async def ask_coordinator[Reply](
     env: Environment, request: Request[Reply], what: str, *, changes: bool = False
 ) -> Reply:
     """Ask the coordinator, through any address. Else as ``ask_owner``."""
@@ -103,7 +101,9 @@ async def ask_coordinator(
     return await question.until_answered(once)
 
 
-async def ask_if_reachable(env: Environment, request: Request[Reply], what: str) -> Reply | None:
+async def ask_if_reachable[Reply](
+    env: Environment, request: Request[Reply], what: str
+) -> Reply | None:
     """Like ``ask_coordinator``, but return None instead of waiting for a coordinator to appear."""
     question: _Question[Reply] = _Question(env, what, changes=False)
     is_busy = False
@@ -121,7 +121,7 @@ async def ask_if_reachable(env: Environment, request: Request[Reply], what: str)
     return await ask_coordinator(env, request, what) if is_busy else None
 
 
-class _Question(Generic[Reply]):
+class _Question[Reply]:
     """One request on its way to an answer, and whether it may have been done."""
 
     def __init__(self, env: Environment, what: str, *, changes: bool) -> None:

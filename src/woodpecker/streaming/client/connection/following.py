@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from woodpecker.streaming.client.connection.routing import Route
 from woodpecker.streaming.client.environment import Environment
@@ -14,12 +13,8 @@ from woodpecker.streaming.ports import Endpoint, Stream
 
 HELLO_MS = 10_000
 
-Out = TypeVar("Out")
-In = TypeVar("In")
-Ready = TypeVar("Ready")
 
-
-async def follow_owner(
+async def follow_owner[Out, In](
     env: Environment,
     route: Route,
     dial: Callable[[Endpoint], Stream[Out, In]],
@@ -37,7 +32,7 @@ async def follow_owner(
             on_end(route.refusal)
 
 
-async def _visit(
+async def _visit[Out, In](
     env: Environment,
     route: Route,
     stream: Stream[Out, In],
@@ -60,7 +55,7 @@ async def _visit(
     route.failed(entry, refusal)
 
 
-async def greet(
+async def greet[Out, In, Ready](
     env: Environment,
     stream: Stream[Out, In],
     entry: MapEntry,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import count
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.environment import Environment
@@ -21,16 +21,13 @@ class Lane(Protocol):
         """End all users and the stream."""
 
 
-L = TypeVar("L", bound=Lane)
-
-
 @dataclass(slots=True)
 class _Assignment:
     vcid: int
     holder: str
 
 
-class LaneGroup(Generic[L]):
+class LaneGroup[L: Lane]:
     """One client's lanes of one kind.
 
     Handles keep the lane that they began with, so any lane passes a call on to the ``carrier`` of

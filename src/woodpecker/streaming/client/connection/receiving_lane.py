@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Closed
@@ -19,12 +19,8 @@ from woodpecker.streaming.core.refusals import LOGIN_OVER, Refusal
 from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.ports import Stream
 
-Reader = TypeVar("Reader", bound=Consumer | Worker)
-Up = TypeVar("Up")
-Down = TypeVar("Down")
 
-
-class ReceivingLane(ABC, Generic[Reader, Up, Down]):
+class ReceivingLane[Reader: Consumer | Worker, Up, Down](ABC):
     """Keeps one stream to a pchannel's leader for as long as it has readers: consumers or workers."""
 
     linger_ms = 0.0  # how long the stream outlasts its last reader

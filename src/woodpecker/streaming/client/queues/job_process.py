@@ -20,9 +20,10 @@ from contextlib import suppress
 from itertools import count
 from multiprocessing import util
 from multiprocessing.connection import Connection
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from woodpecker.base.host.process_tree import ProcessTree, become_root
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.thread_starts import PatientExecutor
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.streaming.client.queues.job_results import (
@@ -46,7 +47,6 @@ HOW_TO_DEFINE = (
     '`if __name__ == "__main__":`'
 )
 
-T = TypeVar("T")
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -152,7 +152,7 @@ class JobProcess:
         try:
             for polls in count(1):
                 with suppress(TimeoutError):
-                    return await asyncio.wait_for(asyncio.shield(starting), POLL_S)
+                    return await asyncio.wait_for(share_of(starting), POLL_S)
                 if self._is_stopped():
                     self._kill()
                 elif polls % SLOW_START_POLLS == 0:
@@ -175,7 +175,7 @@ class JobProcess:
             self._kill()
             await self._end()
             return JobFailed(f"the job took longer than timeout_s={self._timeout_s:g}")
-        except (EOFError, OSError):
+        except EOFError, OSError:
             return JobFailed(f"the job's process {await self._end()}")
         if report is None:
             return None
@@ -223,7 +223,7 @@ class JobProcess:
             child.kill()
         try:
             report = child.ask(self._function)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             report = Report(f"it {self._end_child()}; see its traceback on standard error")
         if report is not None:
             raise InvalidRequest(
@@ -243,7 +243,7 @@ class JobProcess:
         finally:
             self._child = None
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
 

@@ -71,7 +71,7 @@ async def count_letters(
     """Count what a redrive would find in one partition of the dead-letter channel."""
     try:
         return await part.lag(cursor_for(channel, subscription), count_for_s)
-    except (NotFound, OutOfRange):
+    except NotFound, OutOfRange:
         # No redrive has run yet, or the next one would start again at the earliest letter.
         start, where = Start(form=StartForm.EARLIEST), _letters_of(channel, subscription)
         return await part.count(start, await part.end(), where, count_for_s)

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.runtime.thread_starts import PatientExecutor
 from woodpecker.base.runtime.waves import together
@@ -364,7 +365,7 @@ async def _run_in_thread(
         threads, contextvars.copy_context().run, call_job, function, message
     )
     try:
-        left, failure = await asyncio.shield(call)
+        left, failure = await share_of(call)
     except asyncio.CancelledError:
         # A thread cannot be interrupted, and no other worker may get its message while it runs.
         left, failure = await call

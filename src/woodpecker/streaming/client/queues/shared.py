@@ -482,7 +482,7 @@ class SharedSubscription:
         self._check()
         try:
             found = by_worker((messages,) if isinstance(messages, SharedMessage) else messages)
-        except (AttributeError, TypeError):
+        except AttributeError, TypeError:
             found = None
         if found is None or any(worker.receiver is not self._buffer for worker in found):
             raise self._not_delivered()

@@ -82,7 +82,7 @@ class ChannelSource:
         self._parts = await self._find_parts()
         self.partitions = len(self._parts)
 
-    async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows, None]:
+    async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows]:
         """Yield the stored messages of one partition."""
         part = self._parts[partition]
         start, stop = part.asked.start, part.asked.stop
@@ -191,7 +191,7 @@ class Gathered:
             self._offsets += repeat(None, len(seqs))
         else:
             shift = frame.offset - seqs[0] - (0 if frame.packed else indexes[0])
-            self._offsets += map(add, map(add, seqs, indexes), repeat(shift))
+            self._offsets += map(add, map(add, seqs, indexes, strict=False), repeat(shift))
 
     def _lift_marks(self, row: int, payload: bytes, properties: Properties) -> None:
         """Move the properties that stand for a tombstone, nulls and Kafka's time into their columns."""

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from woodpecker.base.runtime.closing import Closing
 from woodpecker.base.runtime.handout import GATHER_BYTES, GATHER_ITEMS, Handout
@@ -37,9 +37,7 @@ from woodpecker.streaming.core.values import (
     Stop,
 )
 
-Item = TypeVar("Item", bound=Message | TickSignal)
-T = TypeVar("T")
-ItemsOf = Callable[[Delivery], Sequence[T]]  # what an iterator yields for a delivery
+type ItemsOf[T] = Callable[[Delivery], Sequence[T]]  # what an iterator yields for a delivery
 Numbered = tuple[int, Delivery]  # with the index of its partition
 
 EARLIEST = Start(form=StartForm.EARLIEST)
@@ -80,7 +78,7 @@ class Deliveries:
             await self.consumer.wakeup.wait()
         return delivery
 
-    async def hand_out(self, items_of: ItemsOf[T], *, gathers: bool) -> Handout[T] | None:
+    async def hand_out[T](self, items_of: ItemsOf[T], *, gathers: bool) -> Handout[T] | None:
         """Return the items of the next delivery that has any, or None at the end."""
         while (delivery := await self.next()) is not None:
             if items := items_of(delivery):
@@ -241,7 +239,7 @@ class ChannelDeliveries:
         lanes.check()
         self._check_asked()
 
-    async def hand_out(self, items_of: ItemsOf[T], *, gathers: bool) -> Handout[T] | None:
+    async def hand_out[T](self, items_of: ItemsOf[T], *, gathers: bool) -> Handout[T] | None:
         """Return the items of the next delivery, or None at the end. All before them are done with.
 
         Args:
@@ -504,7 +502,7 @@ class ChannelDeliveries:
         self._layout.check_positions(self._asked.start, self._asked.stop)
 
 
-class _Reader(Closing, Generic[T]):
+class _Reader[T](Closing):
     """What the iterators over messages and over lists share. The blocking API takes from it too."""
 
     _is_filling = False
@@ -559,7 +557,7 @@ class _Reader(Closing, Generic[T]):
         self._deliveries.close()
 
 
-class Consumption(_Reader[Item]):
+class Consumption[Item: Message | TickSignal](_Reader[Item]):
     """An async iterator over the messages of a channel, as returned by ``Channel.consume``.
 
     It waits without a time limit, both for messages and for the channel to have a leader. Only one

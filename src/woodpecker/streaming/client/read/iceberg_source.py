@@ -158,7 +158,7 @@ class ChannelTopic:
         start: PartitionPosition,
         end: PartitionPosition,
         passed_tombstones: tuple[int, int] | None,
-    ) -> AsyncGenerator[tuple[Rows, PartitionPosition], None]:
+    ) -> AsyncGenerator[tuple[Rows, PartitionPosition]]:
         info = self._layout.partitions[partition]
         reached, stop = _position(start), _position(end)
         # Under another term, the same position may lie beyond a restore, which only a read tells.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Sequence
-from typing import TypeVar
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.errors import Closed, NotWritten, Unavailable
@@ -18,8 +17,6 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.requests.replicas import ReplicaRef
-
-Reply = TypeVar("Reply")
 
 CALL_MS = 30_000
 SLOW_MS = 5_000  # requests share the link, so on a slow one a full window would only time out
@@ -93,7 +90,7 @@ class MemberPlace:
     def _what(self, doing: str) -> str:
         return f"{doing} a snapshot of replica {self._ref.name!r} of channel {self._ref.channel!r}"
 
-    async def _ask(self, request: Request[Reply], doing: str) -> Reply:
+    async def _ask[Reply](self, request: Request[Reply], doing: str) -> Reply:
         runtime, what = self._env.runtime, self._what(doing)
         backoff, began_ms = Backoff(runtime), runtime.monotonic_ms()
         while True:
@@ -114,7 +111,7 @@ class MemberPlace:
                 raise Unavailable(f"{what}: no progress for {idle_ms / 1000:.0f} s: {met.message}")
             await backoff.pause()
 
-    async def _ask_once(self, request: Request[Reply]) -> Reply:
+    async def _ask_once[Reply](self, request: Request[Reply]) -> Reply:
         while self._running.total() >= self._width:
             await self._ended.wait()
         runtime, address = self._env.runtime, self._choose()

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.log.handle import environment_of, snapshot_log_of
@@ -60,8 +59,6 @@ from woodpecker.streaming.requests.replicas import (
     SaveEnded,
 )
 
-Reply = TypeVar("Reply")
-
 _FORMS: dict[str, Form] = {STREAM: "stream", FILES: "files", ADOPTED: "parts"}
 
 _log = logging.getLogger("woodpecker.replica")
@@ -95,7 +92,7 @@ class Snapshots:
         self._what = what
         self._followed = f"{first.name}:0" if layout.is_first_alone else first.name
 
-    async def _ask(self, request: Request[Reply], *, changes: bool = False) -> Reply:
+    async def _ask[Reply](self, request: Request[Reply], *, changes: bool = False) -> Reply:
         return await ask_coordinator(self._env, request, self._what, changes=changes)
 
     def _place(self, name: str, folder: SnapshotFolder) -> Place:
@@ -178,7 +175,7 @@ class Snapshots:
                 ReportDamage(replica=ref, number=head.number, token=head.token, problem=problem)
             )
 
-    async def _part_with(self, request: Request[Reply]) -> Reply | None:
+    async def _part_with[Reply](self, request: Request[Reply]) -> Reply | None:
         """Send a request whose loss only delays something, and do not wait long for the reply."""
         with suppress(TimeoutError, WoodpeckerError):
             async with asyncio.timeout(PARTING_S):

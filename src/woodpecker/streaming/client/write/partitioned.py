@@ -147,7 +147,7 @@ class PartitionedProducer(Producer):
                 if len(layout.partitions) >= wanted or len(await layout.current()) >= wanted:
                     await self._move_keys(await self._open_added())
                     continue
-            except (Unavailable, Overloaded):
+            except Unavailable, Overloaded:
                 pass
             except WoodpeckerError as error:
                 for part in self._parts:

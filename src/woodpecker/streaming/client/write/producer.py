@@ -277,8 +277,7 @@ class Producer:
         """
         batch = as_items(messages)
         if unchanged_since is not ... or reads != ():
-            written: list[Position]
-            written = await self._send_if(
+            written: list[Position] = await self._send_if(
                 batch, len(batch), unchanged_since, reads, ephemeral=ephemeral
             )
             return written

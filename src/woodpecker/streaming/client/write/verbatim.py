@@ -57,7 +57,7 @@ async def send_each(
 async def _submit(producer: Producer, message: Message) -> asyncio.Future[Position] | None:
     try:
         return producer.submit(message)
-    except (Overloaded, InvalidRequest):
+    except Overloaded, InvalidRequest:
         # The queue is full or the message must go in pieces. ``send`` handles both.
         await producer.send(message)
         return None

@@ -73,7 +73,7 @@ async def describe(
     async def of_topic(topic: VchannelRecord) -> list[Subject]:
         try:
             return await subjects_of(topic)
-        except (Refused, NotFound):
+        except Refused, NotFound:
             pass  # it has just been deleted
         except WoodpeckerError as error:
             infos.append(ReplicaInfo(channel=topic.name, name="", problem=str(error)))
@@ -162,7 +162,7 @@ def _places(subject: Subject, seen: Sighting) -> list[Place]:
     try:
         named = {at.partition: at for at in positions_in(seen.report.bookmark)}
         records = subject.partitions.records()
-    except (InvalidRequest, Refused):
+    except InvalidRequest, Refused:
         return []
     return [(record, named.get(partition_number(record), Position(0))) for record in records]
 

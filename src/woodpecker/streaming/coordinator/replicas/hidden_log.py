@@ -106,7 +106,7 @@ class HiddenLogs:
         """Return a user's log as the place of the snapshots of 0.6.0, if it is in this store."""
         try:
             manifest = await self._env.catalog.read(name)
-        except (NotFound, InvalidRequest):
+        except NotFound, InvalidRequest:
             return None
         return None if manifest.claim else SnapshotLog(self._env, name, manifest.log_id)
 

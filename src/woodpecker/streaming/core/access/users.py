@@ -6,7 +6,6 @@ import hashlib
 import shlex
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from woodpecker.base.security.passes import salt_of
 from woodpecker.base.security.scram import HASHES, ITERATIONS, salted, stored_of
@@ -34,8 +33,6 @@ from woodpecker.streaming.core.access.names import GROUP, check_group_name, chec
 NO_QUOTA = Quota()
 MOST_ITERATIONS = 16_384  # as in Kafka
 SALT_MAX_BYTES = 256
-
-T = TypeVar("T")
 
 
 def check_pattern(names: str) -> str:
@@ -312,5 +309,5 @@ def _put_user(rules: Rules, user: User) -> Rules:
     return replace(rules, users=_sorted({**rules.users, user.name: user}))
 
 
-def _sorted(found: Mapping[str, T]) -> dict[str, T]:
+def _sorted[T](found: Mapping[str, T]) -> dict[str, T]:
     return dict(sorted(found.items()))

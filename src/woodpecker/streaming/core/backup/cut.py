@@ -24,7 +24,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import field
 from enum import StrEnum
-from typing import TypeVar
 
 from woodpecker.base.lazy_dataclasses import dataclass
 
@@ -32,8 +31,6 @@ from woodpecker.base.lazy_dataclasses import dataclass
 # gets the longer pause.
 SHORT_PAUSE_MS, LONG_PAUSE_MS = 400, 1_500
 SHORT_ATTEMPTS, ATTEMPTS = 4, 6
-
-V = TypeVar("V")
 
 
 class CutState(StrEnum):
@@ -73,11 +70,11 @@ def pause_ms(attempt: int) -> int:
     return SHORT_PAUSE_MS if attempt < SHORT_ATTEMPTS else LONG_PAUSE_MS
 
 
-def moved(first: Mapping[str, V], second: Mapping[str, V]) -> list[str]:
+def moved[V](first: Mapping[str, V], second: Mapping[str, V]) -> list[str]:
     """Return the names whose values differ between two rounds. A cut has none [C223]."""
     return sorted(name for name in {*first, *second} if first.get(name) != second.get(name))
 
 
-def as_at_cut(values: Mapping[str, V], earlier: Mapping[str, V | None]) -> dict[str, V]:
+def as_at_cut[V](values: Mapping[str, V], earlier: Mapping[str, V | None]) -> dict[str, V]:
     """Return the records as they were at the cut, given a later reading of them [C226]."""
     return {key: value for key, value in {**values, **earlier}.items() if value is not None}

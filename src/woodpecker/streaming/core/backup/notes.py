@@ -31,7 +31,6 @@ import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from enum import Enum, auto
-from typing import TypeVar
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.acls import Acl
@@ -47,8 +46,6 @@ ACCESS = f"{PREFIX}note-access-"
 # There can be a note for every topic, so these stay out of the listing of the stamps.
 PROTECTED = "protected/"
 _SETTINGS = re.compile(rf"{PREFIX}note-settings-[0-9]{{20}}-[0-9a-f]{{32}}")
-
-T = TypeVar("T")
 
 
 class Logins(Enum):
@@ -159,7 +156,7 @@ def within(rules: Rules, noted: AccessNote) -> Rules:
     return kept if rules.is_open or not kept.is_open else replace(kept, demands_secret=True)
 
 
-def _apply_difference(found: Iterable[T], old: Iterable[T], new: Iterable[T]) -> set[T]:
+def _apply_difference[T](found: Iterable[T], old: Iterable[T], new: Iterable[T]) -> set[T]:
     return (set(found) - (set(old) - set(new))) | (set(new) - set(old))
 
 

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from woodpecker.streaming.core.broadcast_origin import ORIGIN, BroadcastCopy
 from woodpecker.streaming.core.channels.modes import is_restored
@@ -228,10 +228,7 @@ class Due(Protocol):
         """Whether it has begun, is stamped and is not parked."""
 
 
-AnyDue = TypeVar("AnyDue", bound=Due)
-
-
-def sendable(waiting: Iterable[AnyDue]) -> list[AnyDue]:
+def sendable[AnyDue: Due](waiting: Iterable[AnyDue]) -> list[AnyDue]:
     """Return what one request may append to a partition, given all that is due there by id [C825].
 
     A copy is sent only behind the lower ones of its orders that are not known to be written. The

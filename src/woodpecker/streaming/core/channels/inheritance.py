@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from woodpecker.streaming.core.groups.share import ShareGroup
 from woodpecker.streaming.core.queues.records import QueueSettings
@@ -26,15 +25,13 @@ OFFSET_RESET = "share.auto.offset.reset"
 # A group applies its own settings when its first member returns.
 SHARE_DEFAULTS = QueueSettings(max_deliveries=5, holds=False)
 
-Definition = TypeVar("Definition")
-
 
 def first_gap(name: str, partitions: Sequence[Container[str]]) -> int:
     """Return the first partition that lacks a subscription, or their number if none does."""
     return next((at for at, names in enumerate(partitions) if name not in names), len(partitions))
 
 
-def of_whole_channel(
+def of_whole_channel[Definition](
     record: VchannelRecord, partitions: Sequence[Mapping[str, Definition]], original: Container[int]
 ) -> dict[str, Definition]:
     """Return the subscriptions that every partition should have [C150].
@@ -54,7 +51,9 @@ def of_whole_channel(
     return {name: definition for name, definition in partitions[0].items() if is_whole(name)}
 
 
-def outdated(found: Mapping[str, Definition], wanted: Mapping[str, Definition]) -> list[str]:
+def outdated[Definition](
+    found: Mapping[str, Definition], wanted: Mapping[str, Definition]
+) -> list[str]:
     """Return what an interrupted growth has left in a partition and is no longer right [C151]."""
     return [name for name, definition in found.items() if wanted.get(name) != definition]
 

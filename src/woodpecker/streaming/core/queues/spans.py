@@ -8,9 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
-from typing import Any, Generic, TypeVar
-
-V = TypeVar("V")
+from typing import Any
 
 Range = tuple[int, int]
 Ranges = tuple[Range, ...]
@@ -65,7 +63,7 @@ def include(ranges: list[Range], first: int, end: int) -> None:
     ranges[low:high] = [(first, end)]
 
 
-class Spans(Generic[V]):
+class Spans[V]:
     """Maps offsets to immutable values. Neighbours with equal values share one row.
 
     In a queue that keeps up, most maps are empty and changes concern their first row. The methods

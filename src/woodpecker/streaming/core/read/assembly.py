@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import field
-from typing import Generic, TypeVar
 
 from msgspec import Struct
 
@@ -35,17 +34,15 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.values import Position
 
-Content = TypeVar("Content")
 
-
-class Piece(Struct, Generic[Content], frozen=True, kw_only=True):
+class Piece[Content](Struct, frozen=True, kw_only=True):
     """The messages of one log batch. If ``content`` is None, reread the batch at ``meta.seq``."""
 
     meta: BatchMeta
     content: Content | None
 
 
-class Delivery(Struct, Generic[Content], frozen=True, kw_only=True):
+class Delivery[Content](Struct, frozen=True, kw_only=True):
     """Messages that are delivered together, all or nothing.
 
     In a plain batch, message i has the position (seq + i, 0) and the tick ``tick + i``. In a
@@ -79,13 +76,13 @@ class Delivery(Struct, Generic[Content], frozen=True, kw_only=True):
         return Position(last.seq, last.index + 1, last.tick, last.low, last.term)
 
 
-def without_content(pieces: Iterable[Piece[Content]]) -> list[Piece[Content]]:
+def without_content[Content](pieces: Iterable[Piece[Content]]) -> list[Piece[Content]]:
     """Return pieces that hold no memory, and have to be read again."""
     return [Piece(meta=piece.meta, content=None) for piece in pieces]
 
 
 @dataclass(slots=True, kw_only=True)
-class _Open(Generic[Content]):
+class _Open[Content]:
     """The part of an undecided transaction that has been read so far."""
 
     producer: str
@@ -94,7 +91,7 @@ class _Open(Generic[Content]):
     held_bytes: int = 0
 
 
-class Assembly(Generic[Content]):
+class Assembly[Content]:
     """Builds one consumer's deliveries from one channel, from the position ``start`` on.
 
     Feed it the batches of the pchannel in order, from ``read_from`` on. Those of other channels can
@@ -271,7 +268,9 @@ class Assembly(Generic[Content]):
         return Position(start.seq, start.index, start.tick, self._read_from, start.term)
 
 
-def plain_delivery(meta: BatchMeta, content: Content | None, skip: int = 0) -> Delivery[Content]:
+def plain_delivery[Content](
+    meta: BatchMeta, content: Content | None, skip: int = 0
+) -> Delivery[Content]:
     """Return the delivery of a batch of native messages that belongs to no transaction."""
     return Delivery(
         pieces=(Piece(meta=meta, content=content),),

@@ -16,14 +16,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import repeat
 from operator import add, attrgetter
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from msgspec import Struct
 
 from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Grant
 
-Content = TypeVar("Content")
-Unpack = Callable[[bytes, bytes, int, int], tuple[BatchMeta, Content]]
+type Unpack[Content] = Callable[[bytes, bytes, int, int], tuple[BatchMeta, Content]]
 """Turns the payload, encoded column, seq and tick of a packed slot into its metadata and content."""
 
 SWEEP = 1024  # the fewest evicted slots that are removed from the lists at a time
@@ -32,7 +31,7 @@ _SEQ, _COUNT, _TICK = attrgetter("seq"), attrgetter("count"), attrgetter("tick")
 _VCID, _OFFSET = attrgetter("column.vcid"), attrgetter("column.offset")
 
 
-class Slot(Struct, Generic[Content], frozen=True, gc=False):
+class Slot[Content](Struct, frozen=True, gc=False):
     """One acknowledged batch or, if ``meta`` is None, an ephemeral on ``vcid``."""
 
     number: int
@@ -42,7 +41,7 @@ class Slot(Struct, Generic[Content], frozen=True, gc=False):
     vcid: int
 
 
-class TailBuffer(Generic[Content]):
+class TailBuffer[Content]:
     """Holds the newest slots of one pchannel, in order.
 
     Slots are numbered independently of seqs, so that ephemerals have a place between batches. They
@@ -98,7 +97,7 @@ class TailBuffer(Generic[Content]):
             self._numbers[vcid].append(number)
         self._contents += contents
         self._heads += columns or metas
-        self._ends.extend(map(add, map(_SEQ, metas), map(_COUNT, metas)))
+        self._ends.extend(map(add, map(_SEQ, metas), map(_COUNT, metas), strict=False))
         self._ticks.extend(map(_TICK, metas))
         self._sizes.extend(sizes_bytes)
         self._offsets.extend(map(_OFFSET, metas))

@@ -50,7 +50,7 @@ def parse_id(producer: str) -> tuple[str, dict[str, Alias]]:
         return producer, {}
     try:
         return own, msgpack.decode(urlsafe_b64decode(suffix), type=dict[str, Alias])
-    except (ValueError, DecodeError, RecursionError):
+    except ValueError, DecodeError, RecursionError:
         return producer, {}
 
 

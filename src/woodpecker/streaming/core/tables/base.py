@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sized
 from itertools import islice
-from typing import Any, Self, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
+from typing import Any, Self
 
 
-class Table(dict[K, V]):
+class Table[K, V](dict[K, V]):
     """A dictionary of immutable rows that can copy and checkpoint itself.
 
     Readers use it like any dictionary, but only ``Fold.apply`` may change it. The order of the rows
@@ -49,7 +46,7 @@ class Table(dict[K, V]):
         return self.pop(key)
 
 
-class AgingTable(Table[K, V]):
+class AgingTable[K, V](Table[K, V]):
     """A table in the order of its rows' ticks. A row whose tick changes must move to the end."""
 
     # A dictionary finds its first row only by stepping over all that were deleted before it. So the
@@ -85,7 +82,7 @@ def portion_of(table: Sized) -> int:
     return max(16, len(table) // 64)
 
 
-class VcidTable(Table[int, V]):
+class VcidTable[V](Table[int, V]):
     """A table with at most one row for each channel, whose key is the vcid."""
 
     def vcid_of(self, key: int) -> int:
@@ -93,7 +90,7 @@ class VcidTable(Table[int, V]):
         return key
 
 
-class CoordinatorTable(Table[str, V]):
+class CoordinatorTable[V](Table[str, V]):
     """A table of groups or transactional ids by name."""
 
     def vcid_of(self, key: str) -> int:
@@ -101,7 +98,7 @@ class CoordinatorTable(Table[str, V]):
         return 0
 
 
-class PerChannelTable(Table[tuple[int, K], V]):
+class PerChannelTable[K, V](Table[tuple[int, K], V]):
     """A table whose keys begin with a vcid. It finds a channel's rows without visiting the others.
 
     Add and remove rows with ``put`` and ``remove``, which keep the index current.

@@ -9,7 +9,6 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -31,8 +30,7 @@ from woodpecker.streaming.core.queues.spans import (
 )
 from woodpecker.streaming.core.tables.base import PerChannelTable
 
-V = TypeVar("V")
-_Rows = tuple[tuple[int, int, V], ...]
+type _Rows[V] = tuple[tuple[int, int, V], ...]
 
 
 class QueueTable(PerChannelTable[str, QueueRow]):
@@ -103,12 +101,12 @@ def progressed(row: QueueRow, record: QueueProgress) -> QueueRow:
     )
 
 
-def _overlap(rows: _Rows[V], first: int, end: int) -> list[Range]:
+def _overlap[V](rows: _Rows[V], first: int, end: int) -> list[Range]:
     low, high = overlapping(rows, first, end)
     return [row[:2] for row in rows[low:high]]
 
 
-def _with(rows: _Rows[V], added: _Rows[V], finished: list[Range]) -> _Rows[V]:
+def _with[V](rows: _Rows[V], added: _Rows[V], finished: list[Range]) -> _Rows[V]:
     """Add rows, or the parts of them that are unfinished. They replace what is there."""
     if not added:
         return rows
@@ -120,7 +118,7 @@ def _with(rows: _Rows[V], added: _Rows[V], finished: list[Range]) -> _Rows[V]:
     return tuple(spans.rows)
 
 
-def _without(rows: _Rows[V], ranges: Iterable[Range]) -> _Rows[V]:
+def _without[V](rows: _Rows[V], ranges: Iterable[Range]) -> _Rows[V]:
     hit = [span for span in ranges if _overlap(rows, *span)] if rows else ()
     if not hit:
         return rows

@@ -69,7 +69,9 @@ def malformed(conditions: Conditions, count: int, size_bytes: int) -> Refusal | 
         text = f"a batch needs 1 to {MOST_CONDITIONS} conditions, in columns of equal length"
     elif count + len(reads) > MOST_KEYS:
         text = too_many_keys(count + len(reads))
-    elif min(counts) < 1 or any(map(gt, chain([0], map(add, firsts, counts)), [*firsts, count])):
+    elif min(counts) < 1 or any(
+        map(gt, chain([0], map(add, firsts, counts, strict=False)), [*firsts, count], strict=False)
+    ):
         text = "each condition needs messages of its own in the batch, in ascending order"
     elif min(conditions.read_counts) < ALL_KEYS or not all(reads):
         text = "a key in reads is empty, or a number of them is negative"
@@ -198,8 +200,9 @@ def with_verdicts(
     admit: Admit, verdicts: Sequence[Verdict], *, count: int, size_bytes: int, type_: str
 ) -> Admit:
     """Return what is written of a batch with conflicts, of which ``count`` messages are left."""
-    own = {"size_bytes": size_bytes, "type": type_, "hollow": not count}
-    data = JudgedData(**structs.asdict(admit.data) | own, conflicts=msgpack.encode(verdicts))
+    fields = structs.asdict(admit.data)
+    fields.update(size_bytes=size_bytes, type=type_, hollow=not count)
+    data = JudgedData(**fields, conflicts=msgpack.encode(verdicts))
     # Without messages it belongs to no channel, so no reader ever looks at it [C1236].
     return Admit(data=data, vcid=admit.vcid if count else 0, count=max(count, 1))
 

@@ -103,7 +103,7 @@ class CompactionPass:
         self._last_offset = archive.slices[-1].end_offset - 1 if archive.slices else -1
         self._work = 0
 
-    async def run(self, due: Due, most_keys: int) -> AsyncGenerator[Cleaned, None]:
+    async def run(self, due: Due, most_keys: int) -> AsyncGenerator[Cleaned]:
         """Yield the result for each slice, oldest first [C62]. It ends early if the policy changes.
 
         Raises: Damaged, Unavailable; InvalidRequest: a library is missing.
@@ -161,9 +161,7 @@ class CompactionPass:
 
     # --- the second pass ---
 
-    async def _clean_slice(
-        self, of: Slice, keys: KeyMap, marks: Marks
-    ) -> AsyncGenerator[Cleaned, None]:
+    async def _clean_slice(self, of: Slice, keys: KeyMap, marks: Marks) -> AsyncGenerator[Cleaned]:
         leader, vcid = self._leader, self._vcid
         cleaned, writer, weight = Cleaned(of), leader.archive.new_slice(vcid), 0
         full_weight = piece_weight(of, slice_bytes_of(leader.sequencer.fold, vcid, leader.settings))
@@ -260,7 +258,7 @@ class CompactionPass:
 
     # --- reading ---
 
-    async def _entries(self, of: Slice) -> AsyncGenerator[list[Entry], None]:
+    async def _entries(self, of: Slice) -> AsyncGenerator[list[Entry]]:
         """Yield a slice's entries block by block. One that expires meanwhile just ends."""
         store = self._leader.archive
         where = store.where(of)

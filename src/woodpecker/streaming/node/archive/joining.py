@@ -110,7 +110,7 @@ class Join:
             self._store.damaged.add(self._vcid, slice_.location, error)
             raise Abandoned from error
 
-    async def _bytes(self, first: bytes, sources: Sequence[Source]) -> AsyncGenerator[Buffer, None]:
+    async def _bytes(self, first: bytes, sources: Sequence[Source]) -> AsyncGenerator[Buffer]:
         yield first
         ranges = [
             (slice_, some) for slice_, rows in sources for some in in_portions(rows, READ_BYTES)

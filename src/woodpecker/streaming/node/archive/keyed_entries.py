@@ -73,8 +73,12 @@ class NativeEntry:
         for first, part, _ in parts_of(messages_of_entry(self._entry)):
             count = len(part)
             indexes, keys = self._indexes[first : first + count], part.keys or [b""] * count
-            tombstones = map(is_tombstone, part.payloads, part.properties or [()] * count)
-            records = map(KeyedRecord, indexes, [key or None for key in keys], tombstones)
+            tombstones = map(
+                is_tombstone, part.payloads, part.properties or [()] * count, strict=False
+            )
+            records = map(
+                KeyedRecord, indexes, [key or None for key in keys], tombstones, strict=False
+            )
             while step := list(islice(records, STEP_RECORDS)):
                 yield step
 

@@ -130,7 +130,7 @@ async def _rest_of(entry: Entry, start: int, pace: ArchivePace) -> Entry | None:
         for records in opened.steps():
             marks.extend(entry.offset + record.offset_delta >= start for record in records)
             await pace.rest()
-    except (Corrupt, InvalidRequest):
+    except Corrupt, InvalidRequest:
         # A Kafka batch that cannot be unpacked here stays whole.
         return None
     if any(marks) and not all(marks):

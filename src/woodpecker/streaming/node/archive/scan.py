@@ -35,7 +35,7 @@ class LogScan:
         self._closing = AsyncExitStack()
         self._open: tuple[Batches, Batch] | None = None  # the reader, and its last block
 
-    async def steps(self, pace: ArchivePace, begin: int, end: int) -> AsyncGenerator[Step, None]:
+    async def steps(self, pace: ArchivePace, begin: int, end: int) -> AsyncGenerator[Step]:
         """Yield the batches that begin in a range, a few at a time, and rest in between.
 
         ``end`` must not be below that of an earlier range.
@@ -96,7 +96,7 @@ class LogScan:
 
 async def batches_of(
     leader: PchannelLeader, pace: ArchivePace, begin: int, end: int
-) -> AsyncGenerator[list[LogBatch], None]:
+) -> AsyncGenerator[list[LogBatch]]:
     """Scan a single range, and unpack all its batches."""
     async with aclosing(LogScan(leader)) as scan, aclosing(scan.steps(pace, begin, end)) as steps:
         async for step in steps:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from woodpecker.streaming.auth.authorizer import on_behalf_of_caller
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -15,7 +15,6 @@ from woodpecker.streaming.ports import Dialer, Stream
 from woodpecker.streaming.requests import AppendControl, Request
 from woodpecker.streaming.work_frames import WorkHello
 
-Reply = TypeVar("Reply")
 Hello = ProduceHello | ConsumeHello | WorkHello
 
 # After a split, a parent and its children open at the same time, so a short wait saves a retry.
@@ -62,16 +61,16 @@ class Children:
         if self._routing is not None:
             await self._routing.close()
 
-    async def call(self, child: str, request: Request[Reply]) -> Reply:
+    async def call[Reply](self, child: str, request: Request[Reply]) -> Reply:
         """Send a request once, since the caller knows whether to repeat it. Raises: Refused."""
         dialer, entry = await self._find(child)
         forwarded: Any = request
         if isinstance(request, AppendControl):
             forwarded = replace(request, term=entry.term)
-        request = replace(forwarded, pchannel=child)
+        sent: Request[Reply] = replace(forwarded, pchannel=child)
         try:
             with on_behalf_of_caller():
-                return await dialer.endpoint(entry.address).call(request)
+                return await dialer.endpoint(entry.address).call(sent)
         except Refused as error:
             # The caller would take the child's term and address for those of the parent.
             raise Refused(replace(error.refusal, term=0, address="")) from error

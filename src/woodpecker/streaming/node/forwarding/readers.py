@@ -10,7 +10,7 @@ from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.frames import ConsumeDown, ConsumeUp
 from woodpecker.streaming.node.forwarding.children import Children, Hello, unreachable
-from woodpecker.streaming.node.forwarding.stream import Down, ForwardingStream, Up
+from woodpecker.streaming.node.forwarding.stream import ForwardingStream
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.work_frames import WorkDown, WorkUp
@@ -24,7 +24,7 @@ class _Reader:
     has_started: bool = False
 
 
-class _ForwardingReaders(ForwardingStream[Down, Up]):
+class _ForwardingReaders[Down, Up](ForwardingStream[Down, Up]):
     """Routes frames by the number of their reader.
 
     If a child is lost, only its readers are refused and have to start again. Cutting the stream

@@ -6,7 +6,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.core.refusals import Refusal, Refused
@@ -15,11 +15,8 @@ from woodpecker.streaming.node.forwarding.children import RETRY_MS, Children, He
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.ports import Stream
 
-Down = TypeVar("Down")
-Up = TypeVar("Up")
 
-
-class ForwardingStream(ABC, Generic[Down, Up]):
+class ForwardingStream[Down, Up](ABC):
     """Wraps a client's stream, so that the leader receives only the frames for its own partitions.
 
     The other frames go to the children, on streams that are opened when they are first needed.

@@ -23,7 +23,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 class ChainedReader(Closing):
     """Behaves like a ``BatchReader``, but continues from one log into the next."""
 
-    def __init__(self, batches: AsyncGenerator[Batch, None]) -> None:
+    def __init__(self, batches: AsyncGenerator[Batch]) -> None:
         self._batches = batches
 
     def __aiter__(self) -> Self:
@@ -75,7 +75,7 @@ class Lineage:
             return ChainedReader(self._chain(start, end))
         return self.log.read_batches(start, end, follow=True)
 
-    async def _chain(self, start: int | datetime, end: int | None) -> AsyncGenerator[Batch, None]:
+    async def _chain(self, start: int | datetime, end: int | None) -> AsyncGenerator[Batch]:
         # An ancestor may still have entries that a trim of a later log has cut off from the rest.
         floor = start if isinstance(start, int) else await self.earliest()
         # From the split on, an ancestor has other entries at the same seqs.

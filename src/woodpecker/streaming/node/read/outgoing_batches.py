@@ -131,7 +131,7 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
             return self, None
         # Types use no credit, but they do use room in a frame.
         costs = list(_costs(self.messages))
-        sizes = map(add, costs, map(len, map(str.encode, types))) if types else costs
+        sizes = map(add, costs, map(len, map(str.encode, types)), strict=False) if types else costs
         count = max(1, bisect_right(list(accumulate(sizes)), FRAME_MAX_BYTES))
         head, rest = self.divide(count, sum(costs[:count]))
         assert head is not None
@@ -294,7 +294,7 @@ def _in_steps(
     yield work, _selected(whole, _count_below(whole, start.seq, start.index), ANYTHING, stop)
 
 
-def decoding(delivery: Delivery[LogBatch]) -> Generator[int, None, None]:
+def decoding(delivery: Delivery[LogBatch]) -> Generator[int]:
     """Yield the work of each step that a server takes before ``whole_of``. Raises: Corrupt."""
     for piece in delivery.pieces:
         if piece.content is not None and not piece.content.is_ready:
@@ -448,9 +448,9 @@ def _costs(messages: Messages) -> Iterator[int]:
     sizes = payloads.sizes() if type(payloads) is StoredPayloads else map(len, payloads)
     costs = map(add, sizes, repeat(ENTRY_OVERHEAD_BYTES))
     if messages.keys:
-        costs = map(add, costs, map(len, messages.keys))
+        costs = map(add, costs, map(len, messages.keys), strict=False)
     if messages.properties:
-        costs = map(add, costs, sizes_of_pairs(messages.properties))
+        costs = map(add, costs, sizes_of_pairs(messages.properties), strict=False)
     return costs
 
 

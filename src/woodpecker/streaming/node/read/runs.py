@@ -12,7 +12,7 @@ from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.shared import TaskStopped, result_of
+from woodpecker.base.runtime.shared import TaskStopped, result_of, share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.streaming.core.batch_meta import Grant
@@ -223,7 +223,7 @@ class Runs:
                 break
             # An error at an earlier seq, such as a trim, need not concern this one.
             with suppress(Exception):
-                run = await asyncio.shield(before)
+                run = await share_of(before)
                 if run.is_shareable and run.first <= seq < run.end:
                     return run
         async with self._turns:

@@ -4,23 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
-
-T = TypeVar("T")
 
 # A block of the archive from this size on is decoded once for all its readers.
 LARGE_BYTES = 1 << 20
 
 
-class _Shared(list[T]):
+class _Shared[T](list[T]):
     """Unlike bytes or a plain list, this can be the target of a weak reference."""
 
     def __init__(self) -> None:
         self.making = asyncio.Lock()
 
 
-class SharedLists(Generic[T]):
+class SharedLists[T]:
     """Finds the lists that readers still hold. It keeps nothing alive, so it needs no limit."""
 
     def __init__(self) -> None:

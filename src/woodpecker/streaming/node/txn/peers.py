@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
@@ -17,8 +17,6 @@ from woodpecker.streaming.metadata.homes import Homes
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import Request
-
-Reply = TypeVar("Reply")
 
 # A paused member never answers, so the first attempt is short. Later ones allow for a slow log.
 FIRST_TIMEOUT_MS, LAST_TIMEOUT_MS = 2_000, 16_000
@@ -65,7 +63,7 @@ class Peers:
             raise _unavailable("the logs are being created or repaired")
         return f"p{home_of(name, count)}"
 
-    async def ask(self, pchannel: str, request: Request[Reply]) -> Reply:
+    async def ask[Reply](self, pchannel: str, request: Request[Reply]) -> Reply:
         """Ask the pchannel's leader until it answers. The caller limits the time.
 
         Raises: Refused: STALE_PRODUCER or INVALID.
@@ -81,7 +79,7 @@ class Peers:
                     timeout_ms = min(2 * timeout_ms, LAST_TIMEOUT_MS)
             await backoff.pause()
 
-    async def _ask_once(
+    async def _ask_once[Reply](
         self, pchannel: str, request: Request[Reply], timeout_ms: int, failures: int
     ) -> Reply:
         try:

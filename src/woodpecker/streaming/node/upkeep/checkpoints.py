@@ -15,7 +15,6 @@ import logging
 from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import aclosing
 from dataclasses import replace
-from typing import TypeVar
 
 from woodpecker import Log
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -50,7 +49,6 @@ PREFIX = "checkpoints/"
 PART_BYTES, PARTS_AT_ONCE = 4 << 20, 8
 # A takeover waits for the download, so that uses all its requests even for a few megabytes.
 LEAST_PART_BYTES = 1 << 20
-Done = TypeVar("Done")
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -63,7 +61,7 @@ class ReplayProgress:
     total: int = 0
 
 
-async def in_steps(runtime: Runtime, work: Generator[None, None, Done]) -> Done:
+async def in_steps[Done](runtime: Runtime, work: Generator[None, None, Done]) -> Done:
     """Run a generator and return its result, yielding to the event loop after each step."""
     while True:
         try:
@@ -245,7 +243,7 @@ async def _unreadable(records: StreamRecords, log: Log) -> str:
         await _read(log, record.checkpoints[0])
     except StaleMetadata:
         raise
-    except (Corrupt, NotFound):
+    except Corrupt, NotFound:
         return record.checkpoints[0].object
     return ""
 

@@ -164,7 +164,7 @@ class OffsetIndex:
         try:
             where = f"log {ref.log.name!r} {ref.name}"
             part = decode_part(await ref.log.objects.get(ref.name), where=where)
-        except (StoreRefused, StaleMetadata):
+        except StoreRefused, StaleMetadata:
             raise
         except (Corrupt, NotFound, InvalidRequest) as error:
             _log.warning(

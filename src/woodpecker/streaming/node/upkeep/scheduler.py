@@ -284,7 +284,7 @@ class Upkeep:
     async def _save_checkpoint(self) -> None:
         try:
             record = await self.write_checkpoint()
-        except (WoodpeckerError, Refused):
+        except WoodpeckerError, Refused:
             # The object may have been written without being recorded.
             self._sweep_again()
             raise
