@@ -26,7 +26,7 @@ from benchmarks.counts.server import counted_server
 SAMPLES = 8
 SLACK = 0.15
 # For each load: its count as last measured, without and with users.
-MEASURED = {"together": (1_800, 2_146), "alone": (5_135, 5_811), "fetch": (8_812, 10_576), "job": (10_326, 11_398)}  # fmt: skip
+MEASURED = {"together": (1_575, 1_912), "alone": (4_990, 5_672), "fetch": (7_544, 8_312), "job": (10_304, 11_503)}  # fmt: skip
 # For each load: its title, its function, and how often a sample repeats it.
 LOADS = {
     "together": ("Produce, with 256 in flight", loads.produce_together, 1),

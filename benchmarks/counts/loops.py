@@ -18,19 +18,19 @@ from benchmarks.interfaces.client import Client
 MESSAGES, SAMPLES = 5_000, 2
 # For each way: its count for one small message, as last measured.
 MEASURED = {
-    "submit": 523,
-    "ready and submit": 672,
-    "blocking submit": 641,
-    "blocking ready and submit": 665,
-    "send_many": 306,
-    "consume": 110,
-    "blocking consume": 123,
-    "subscription": 441,
-    "blocking subscription": 474,
-    "ready and submit to a log": 136,
-    "blocking submit to a log": 242,
-    "read": 26,
-    "blocking read": 23,
+    "submit": 503,
+    "ready and submit": 607,
+    "blocking submit": 626,
+    "blocking ready and submit": 656,
+    "send_many": 300,
+    "consume": 109,
+    "blocking consume": 117,
+    "subscription": 428,
+    "blocking subscription": 441,
+    "ready and submit to a log": 130,
+    "blocking submit to a log": 239,
+    "read": 24,
+    "blocking read": 16,
 }
 
 
