@@ -49,12 +49,17 @@ def _theirs(api, version, kind):
     return next(c for c in vars(module).values() if getattr(c, "__type__", None) == wanted)
 
 
+def _name(member):
+    """Kafka gave the longer name to the generation of one request after the other."""
+    return member.removesuffix("_ms").removesuffix("_or_member_epoch")
+
+
 def _plain(value):
     """A value of kio's as plain ones, members by name."""
     if is_dataclass(value):
         # Tagged fields are optional, and we have none.
         untagged = [f.name for f in fields(value) if "tag" not in f.metadata]
-        return {name.removesuffix("_ms"): _plain(getattr(value, name)) for name in untagged}
+        return {_name(name): _plain(getattr(value, name)) for name in untagged}
     if isinstance(value, uuid.UUID):
         return value.bytes
     if isinstance(value, dt.timedelta):
@@ -71,7 +76,7 @@ def _plain(value):
 def _ours(value, version):
     if is_dataclass(value):
         return {
-            name.removesuffix("_ms"): _ours(getattr(value, name), version)
+            _name(name): _ours(getattr(value, name), version)
             for name in members(type(value), version)
         }
     if isinstance(value, list) and value and isinstance(value[0], bytes):
