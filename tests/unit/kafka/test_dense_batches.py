@@ -207,7 +207,7 @@ async def test_a_native_batch_is_packed_for_kafka_in_steps():
     async with a_service() as service:
         async with (await service.native.create_channel("t")).producer() as producer:
             await producer.send_many(sent)
-        with in_short_steps():
+        with in_short_steps(100_000):
             await READERS["Fetch"](service)
         assert await service.values("t") == [one.payload for one in sent]
 
