@@ -140,7 +140,7 @@ async def keyed_load(
 async def _program(client: str) -> list[str]:
     if client == "librdkafka":
         return [sys.executable, "-m", "woodpecker.bench.keyed.librdkafka"]
-    java = find_program("java", "install a JDK, 17 or newer, or give --client librdkafka")
+    java = find_program("java", "install JDK 25, or give --client librdkafka")
     jars = await kafka_jars(cache_directory())
     return [
         java,

@@ -91,7 +91,7 @@ async def kafka_command(
 
     ``settings`` has further lines of its properties, which may use ``{port}`` and ``{controller}``.
     """
-    java = find_program("java", "install java 17 and mvn")
+    java = find_program("java", "install Java 25 and mvn")
     jars = await kafka_jars(cache)
     port, controller = free_port(), controller or free_port()
     properties = directory / "kafka.properties"

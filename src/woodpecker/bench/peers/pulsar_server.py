@@ -47,7 +47,7 @@ diskUsageWarnThreshold=0.99
 @asynccontextmanager
 async def pulsar_server(directory: Path, cache: Path) -> AsyncIterator[tuple[str, int]]:
     """Yield the address and the process id of the broker. Raises: NotHere, Unavailable."""
-    java = find_program("java", "install java 17 and mvn")
+    java = find_program("java", "install Java 25 and mvn")
     # Without the versions of Pulsar's own POM, those of OpenTelemetry clash.
     jars = await maven_jars(
         cache,
