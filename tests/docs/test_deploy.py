@@ -16,7 +16,6 @@ import time
 from base64 import b64encode
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from urllib.error import HTTPError
 from urllib.request import Request
 
 import pytest
@@ -28,7 +27,7 @@ from tests.docs.pages import ROOT
 from tests.kit.servers.certificates import make_certificates
 from tests.processes import clean_env, running
 
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.host.programs import MADE
 from woodpecker.base.security.credentials import Access
 from woodpecker.base.security.tls import client_context
@@ -100,9 +99,8 @@ def ask_console(launch, number, tls, credential=""):
     try:
         with open_directly(request, timeout_s=PATIENCE_S, tls=tls) as reply:
             return reply.status, reply.read().decode()
-    except HTTPError as error:
-        with error:
-            return error.code, error.read().decode()
+    except StatusError as error:
+        return error.code, error.body.decode()
 
 
 def check_refuses_strangers(launch, number, tls, has_secret):

@@ -19,6 +19,7 @@ from tests.kit.rig.command import flag, scenario
 from tests.processes import running_async
 
 import woodpecker as wp
+from woodpecker.base.host.direct_http import open_directly
 
 CHANNEL, KEYS, PAUSE_S = "rows", 12, 0.05
 
@@ -84,7 +85,7 @@ class Writers:
             body = json.dumps({"key": key, "payload": text}).encode()
             url = f"http://{member.http}/api/v1/channels/{CHANNEL}/messages"
             request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
-            with urllib.request.urlopen(request, timeout=self.run.patience_s):
+            with open_directly(request, timeout_s=self.run.patience_s):
                 return True
 
         for member, number in zip(itertools.cycle(self.cluster.members), itertools.count()):
@@ -94,7 +95,7 @@ class Writers:
             while key in self.failed:
                 key += "+"
             is_sent = False
-            with suppress(OSError, urllib.error.HTTPError):
+            with suppress(OSError):
                 text = json.dumps({"key": key, "value": self.sent[key] + 1})
                 is_sent = await asyncio.to_thread(post, member, key, text)
             self.sent[key] += is_sent

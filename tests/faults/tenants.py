@@ -118,7 +118,8 @@ class Tenant:
             with urllib.request.urlopen(asked, timeout=15) as reply:
                 return reply.status, json.loads(reply.read())
         except urllib.error.HTTPError as error:
-            return error.code, None
+            with error:
+                return error.code, None
         except OSError:
             return 0, None  # this member is away
 

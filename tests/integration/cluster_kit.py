@@ -11,8 +11,6 @@ import signal
 import subprocess
 import threading
 import time
-import urllib.error
-import urllib.request
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -22,6 +20,7 @@ from tests.processes import COMMAND, clean_env, spawn
 from typer.testing import CliRunner
 
 import woodpecker as wp
+from woodpecker.base.host.direct_http import open_directly
 from woodpecker.base.host.ports import reserve
 from woodpecker.cli.main import app
 from woodpecker.log.write.writer import LogWriter
@@ -132,10 +131,10 @@ class Process:
 
         def get() -> bytes | None:
             try:
-                with urllib.request.urlopen(url, timeout=5) as reply:
+                with open_directly(url, timeout_s=5) as reply:
                     page: bytes = reply.read()
                     return page
-            except urllib.error.URLError, OSError:
+            except OSError:
                 return None
 
         return await asyncio.to_thread(get)

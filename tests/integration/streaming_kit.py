@@ -6,13 +6,13 @@ import asyncio
 import json
 import signal
 import subprocess
-import urllib.request
 from pathlib import Path
 
 from tests.integration.cluster_kit import quick_command
 from tests.processes import COMMAND, spawn
 
 from woodpecker.app.streaming import connect
+from woodpecker.base.host.direct_http import open_directly
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.testing.servers.process import free_port
@@ -64,7 +64,7 @@ class Serving:
 
     async def page(self, path: str) -> str:
         def get() -> str:
-            with urllib.request.urlopen(f"http://{self.http}{path}", timeout=10) as reply:
+            with open_directly(f"http://{self.http}{path}", timeout_s=10) as reply:
                 return bytes(reply.read()).decode()
 
         return await asyncio.to_thread(get)

@@ -190,6 +190,7 @@ def _status_of(page):
         with urllib.request.urlopen(f"http://127.0.0.1:7400/{page}", timeout=20) as response:
             return response.status
     except urllib.error.HTTPError as error:
-        return error.code
+        with error:
+            return error.code
     except OSError:
         return None

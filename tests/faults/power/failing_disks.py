@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from urllib.error import HTTPError
 
 from tests.faults.power.machine import SETTINGS, on_a_machine
 from tests.faults.power.scenarios import host
@@ -12,7 +11,7 @@ from tests.processes import COMMAND, running
 
 import woodpecker as wp
 from woodpecker.app.streaming import connect
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.log.metadata.sqlite import SqliteMetadata
 
@@ -45,8 +44,8 @@ async def _why_not_ready(run, member):
         try:
             with open_directly(member.ready_url, timeout_s=run.patience_s):
                 return ""
-        except HTTPError as error:
-            return error.read().decode() if error.code == 503 else ""
+        except StatusError as error:
+            return error.body.decode() if error.code == 503 else ""
 
     await run.until(reason, "the server says that it is not ready")
     # A restart would not help, so the liveness probe must not ask for one.

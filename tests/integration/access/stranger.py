@@ -12,14 +12,13 @@ import re
 import sys
 import typing
 from contextlib import asynccontextmanager, suppress
-from urllib.error import HTTPError
 from urllib.request import Request
 
 import grpc
 import msgspec
 from msgspec import inspect
 
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.security.credentials import Access
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.admin.client import KafkaClient
@@ -140,9 +139,8 @@ async def http(host, port):
         )
         try:
             open_directly(request, timeout_s=PATIENCE_S).close()
-        except HTTPError as error:
-            with error:
-                return error.code not in (401, 403, 501) and b"there are:" not in error.read()
+        except StatusError as error:
+            return error.code not in (401, 403, 501) and b"there are:" not in error.body
         return True
 
     def is_route_served(route):

@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,6 +12,8 @@ import pytest
 from tests.integration.cluster_kit import command
 from tests.integration.console.browser_kit import chromium, watched
 from tests.processes import COMMAND, clean_env, spawn
+
+from woodpecker.base.host.direct_http import StatusError, open_directly
 
 
 @pytest.fixture
@@ -35,10 +35,9 @@ def link(tmp_path: Path) -> Iterator[str]:
 @pytest.mark.slow
 def test_who_has_the_link_reads_the_logs_and_nobody_else(link: str) -> None:
     address = link.partition("/#")[0]
-    with pytest.raises(urllib.error.HTTPError) as error:
-        urllib.request.urlopen(f"{address}/api/v1/logs", timeout=20)
+    with pytest.raises(StatusError) as error:
+        open_directly(f"{address}/api/v1/logs", timeout_s=20)
     assert error.value.code == 401
-    error.value.close()
     with chromium() as browser, watched(browser) as page:
         page.goto(link)
         page.get_by_role("link", name="its logs").click()

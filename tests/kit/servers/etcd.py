@@ -23,7 +23,7 @@ from typing import Self
 
 from tests.kit.servers.certificates import Certificates
 
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.host.programs import require_program
 from woodpecker.testing.servers.process import LOOPBACK, Host, free_port, wait_until_stopped
 
@@ -243,8 +243,8 @@ class EtcdCluster:
         try:
             with open_directly(request, timeout_s=10, tls=context) as reply:
                 return bytes(reply.read())
-        except urllib.error.HTTPError as error:
-            raise AssertionError(f"etcd {path}: {error.read().decode()}") from error
+        except StatusError as error:
+            raise AssertionError(f"etcd {path}: {error.body.decode()}") from error
 
 
 def _member(

@@ -10,13 +10,12 @@ import ssl
 import struct
 import threading
 from contextlib import ExitStack, suppress
-from urllib.error import HTTPError
 from urllib.request import Request
 
 import pytest
 from tests.kit.servers.certificates import make_certificates
 
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.security.credentials import Access, parse_address
 from woodpecker.base.security.tls import client_context
 from woodpecker.server import http
@@ -63,9 +62,8 @@ class Port:
             try:
                 with open_directly(request, timeout_s=PATIENCE_S, tls=tls) as reply:
                     return reply.status, reply.read()
-            except HTTPError as error:
-                with error:
-                    return error.code, error.read()
+            except StatusError as error:
+                return error.code, error.body
 
         return await asyncio.to_thread(ask)
 

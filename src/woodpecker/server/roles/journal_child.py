@@ -12,11 +12,10 @@ import logging
 from collections.abc import Mapping
 from http.client import HTTPException
 from typing import Any
-from urllib.error import HTTPError
 
 import msgspec
 
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.server.child import Child
@@ -79,9 +78,8 @@ def _why_not_ready(address: str) -> str:
     try:
         try:
             open_directly(f"http://{address}/readyz", timeout_s=ANSWER_S).close()
-        except HTTPError as refusal:
-            with refusal:
-                return refusal.read().decode(errors="replace").strip()
+        except StatusError as refusal:
+            return refusal.body.decode(errors="replace").strip()
     except OSError, HTTPException:
         return SILENT
     return ""

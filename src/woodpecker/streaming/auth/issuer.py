@@ -9,13 +9,13 @@ from dataclasses import field
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError, URLError
+from urllib.error import URLError
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import Request, getproxies, proxy_bypass, url2pathname
 
 import msgspec
 
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.host.home import expanded
 from woodpecker.base.host.pem import CERTIFICATE, openssl_file
 from woodpecker.base.host.sockets import is_loopback
@@ -185,8 +185,7 @@ class _Requests:
         try:
             with open_directly(request, timeout_s=TIMEOUT_S, tls=tls) as response:
                 return response.read(RESPONSE_MAX_BYTES)
-        except HTTPError as error:
-            error.close()
+        except StatusError as error:
             advice = f": if it needs a login, check {self._issuer.setting('jwks_token_file')}"
             text = f"{shown} answered with status {error.code}"
             raise Unavailable(text + advice * (error.code in (401, 403))) from None

@@ -12,13 +12,13 @@ from copy import copy
 from dataclasses import KW_ONLY
 from http import HTTPStatus
 from http.client import HTTPException, IncompleteRead
-from urllib.error import HTTPError, URLError
+from urllib.error import URLError
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 from urllib.request import Request
 
 import msgspec
 
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.host.home import expanded
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
@@ -206,9 +206,8 @@ class RegistryClient:
             try:
                 with open_directly(request, timeout_s=TIMEOUT_S, tls=self._tls) as response:
                     return msgspec.json.decode(response.read(RESPONSE_BYTES), type=kind)
-            except HTTPError as error:
-                with error:
-                    refusal = self._refusal(error.code, error.read(RESPONSE_BYTES), what)
+            except StatusError as error:
+                refusal = self._refusal(error.code, error.body, what)
                 if not isinstance(refusal, Unavailable):
                     raise refusal from None
                 asked = error.headers.get("Retry-After", "")

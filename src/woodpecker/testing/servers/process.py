@@ -14,9 +14,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from http.client import HTTPException
 from pathlib import Path
-from urllib.error import HTTPError
 
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.host.ports import free_port
 from woodpecker.base.host.sockets import is_loopback
 from woodpecker.errors import Unavailable
@@ -215,8 +214,7 @@ def _answers(url: str) -> bool:
     try:
         with open_directly(url, timeout_s=PROBE_S, tls=tls):
             return True
-    except HTTPError as error:
-        error.close()
+    except StatusError as error:
         return error.code < 500
     except OSError, HTTPException:
         return False

@@ -11,13 +11,13 @@ from base64 import b64encode
 from dataclasses import field
 from http import HTTPStatus
 from http.client import HTTPException
-from urllib.error import HTTPError, URLError
+from urllib.error import URLError
 from urllib.parse import urlencode
 from urllib.request import Request
 
 import msgspec
 
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.security.tokens import Token, checked_token, lifetime_s
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
@@ -69,9 +69,8 @@ class TokenEndpoint:
             try:
                 with open_directly(request, timeout_s=self.timeout_s, tls=self.tls) as response:
                     return response.read(RESPONSE_MAX_BYTES)
-            except HTTPError as error:
-                with error:
-                    raise self._refusal(error.code, error.read(RESPONSE_MAX_BYTES)) from None
+            except StatusError as error:
+                raise self._refusal(error.code, error.body) from None
         except HTTPException:
             raise Unavailable(f"{self} did not respond in HTTP: check its URL") from None
         except OSError as error:

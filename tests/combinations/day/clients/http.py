@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 from tests.combinations.day.clients.base import TIMEOUT_S, Client, Reason, Refused, position_text
 
-from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import StatusError, open_directly
 
 REASONS = {401: Reason.DENIED, 403: Reason.DENIED, 404: Reason.NOT_FOUND}
 UNAVAILABLE = 503
@@ -38,9 +38,8 @@ class HttpClient(Client):
                     request, timeout_s=TIMEOUT_S, tls=self.service.http_tls
                 ) as reply:
                     return json.load(reply)
-            except urllib.error.HTTPError as error:
-                with error:
-                    status, text = error.code, error.read().decode()
+            except StatusError as error:
+                status, text = error.code, error.body.decode()
             if status in REASONS:
                 raise Refused(REASONS[status], text)
             assert status == UNAVAILABLE and time.monotonic() < deadline, (url, status, text)
