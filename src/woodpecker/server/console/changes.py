@@ -16,7 +16,6 @@ from woodpecker.server.console.slow_reads import in_time
 from woodpecker.streaming.client.channel import Channel, consume_parts
 from woodpecker.streaming.client.messages import Tick
 from woodpecker.streaming.client.read.bounds import StartInput, parse_lasting_start
-from woodpecker.streaming.client.subscriptions.admin import SubscriptionState
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.values import Position
 
@@ -50,11 +49,8 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
             for state in states:
                 part = channel.partition(state.partition)
                 position = await _first_position(part, asked.to)
-                count = await _between(backend, part, state, position, until_ms)
-                if position < state.position:
-                    again += count
-                else:
-                    skipped += count
+                repeats, skips = await _moved_over(backend, part, cursor, position, until_ms)
+                again, skipped = again + repeats, skipped + skips
     effect = _effect(again, skipped)
     if backend.runtime.monotonic_ms() >= until_ms:
         effect += " Counting timed out, so there may be more."
@@ -62,8 +58,8 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
         effect += " A consumer that has the subscription open will be disconnected."
     else:
         effect += (
-            " Finished messages after that position will be redelivered too. Delivery counts, "
-            "delays and unsent dead letters will be discarded, and the workers will continue there."
+            " Delivery counts, delays and unsent dead letters will be discarded, and the workers "
+            "will continue at the new position."
         )
     return plan.preview(backend, effect)
 
@@ -88,23 +84,33 @@ async def _first_position(part: Channel, to: str) -> Position:
     return end
 
 
-async def _between(
-    backend: Backend, part: Channel, state: SubscriptionState, position: Position, until_ms: float
-) -> int:
-    """Count the messages that remain between two positions, until the time is up."""
-    first, end = sorted((state.position, position))
+async def _moved_over(
+    backend: Backend, part: Channel, cursor: str, position: Position, until_ms: float
+) -> tuple[int, int]:
+    """Count the finished messages from ``position`` on and the unfinished ones before it."""
+    progress = await part._progress(cursor)  # noqa: SLF001  not for users
+    first, end = sorted((progress.done, position))
+    if is_beyond := progress.is_beyond:
+        end = max(end, await part.read_point(stable=True))
 
-    async def count_from(start: StartInput) -> int:
-        count = 0
-        async with consume_parts(part, start, end=end, where=state.where) as batches:
+    async def count_from(start: StartInput) -> tuple[int, int]:
+        again = skipped = 0
+        async with consume_parts(part, start, end=end, where=progress.where) as batches:
             async for batch in batches:
-                count += len(batch)
-                if backend.runtime.monotonic_ms() > until_ms:
+                for message in batch:
+                    is_done = message.position < progress.done or progress.is_done(message)
+                    if message.position < position:
+                        skipped += not is_done
+                    else:
+                        again += is_done
+                # The rest of the backlog is delivered with or without the reset.
+                is_over = is_beyond and is_beyond(batch[-1]) and batch[-1].position >= position
+                if is_over or backend.runtime.monotonic_ms() > until_ms:
                     break
-        return count
+        return again, skipped
 
     try:
-        return await count_from(first) if first < end else 0
+        return await count_from(first) if first < end else (0, 0)
     except OutOfRange:
         # Retention or a trim has passed the subscription, which is a common reason to reset it.
         return await count_from("earliest")

@@ -15,6 +15,7 @@ from woodpecker.streaming.client.replicas import descriptions
 from woodpecker.streaming.client.replicas.descriptions import ReplicaDescription
 from woodpecker.streaming.client.subscriptions.admin import (
     Lag,
+    Progress,
     SubscriptionAdmin,
     SubscriptionState,
     sum_of,
@@ -173,6 +174,10 @@ class ChannelAdmin(QueueAdmin):
 
     def _placed(self, position: Position, index: int = 0) -> Position:
         return position.boundary_of(origin_of(self._layout.partitions[index]))
+
+    async def _progress(self, cursor: str) -> Progress:
+        """Return what a subscription has finished in the first partition."""
+        return await self._admin_of(self._layout.first).progress(cursor)
 
     async def _admins(self) -> list[SubscriptionAdmin]:
         return [self._admin_of(info) for info in await self._layout.current()]

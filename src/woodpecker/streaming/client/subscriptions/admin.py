@@ -89,6 +89,22 @@ class Lag:
     is_exact: bool
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Progress:
+    """What a subscription has finished in one partition, possibly out of order.
+
+    Attributes:
+        done: Every message below this position is finished.
+        is_done: Whether a message at or after ``done`` is finished.
+        is_beyond: Whether a message lies after all finished ones. None if none lies after ``done``.
+    """
+
+    done: Position
+    where: Where
+    is_done: Callable[[Message], bool]
+    is_beyond: Callable[[Message], bool] | None
+
+
 def sum_of(lags: Sequence[Lag]) -> Lag:
     """Combine the lags of all partitions."""
     return Lag(
@@ -162,12 +178,28 @@ class SubscriptionAdmin:
 
     async def lag(self, name: str, count_for_s: float) -> Lag:
         """Count the backlog of a subscription, stopping after ``count_for_s`` seconds."""
+        at = await self.progress(name)
+        end = await self.end()
+        return await self.count(start_at(at.done), end, at.where, count_for_s, at.is_done)
+
+    async def progress(self, name: str) -> Progress:
+        """Return which messages a subscription has finished."""
         if (queue := await self._queue(name, locate=True)) is not None:
-            done, where, is_done = _done_of(queue), queue.where, _done_in_queue(queue)
-        else:
-            state = await self._seen(name)
-            done, where, is_done = state.done, state.where, _acknowledged(state)
-        return await self.count(start_at(done), await self.end(), where, count_for_s, is_done)
+            closed = queue.closed
+            return Progress(
+                done=_done_of(queue),
+                where=queue.where,
+                is_done=_done_in_queue(queue),
+                is_beyond=(lambda one: (one.offset or 0) >= closed[-1]) if closed else None,
+            )
+        state = await self._seen(name)
+        ranges = state.ranges
+        return Progress(
+            done=state.done,
+            where=state.where,
+            is_done=_acknowledged(state),
+            is_beyond=(lambda one: one.position > ranges[-1][1]) if ranges else None,
+        )
 
     async def _seen(self, name: str) -> CursorState:
         """Like ``state``, but also for a name that the caller may list and may not use [C1010]."""
