@@ -225,7 +225,13 @@ async def test_the_console_shows_each_visitor_their_groups(service):
 
 async def test_the_console_resets_a_group_only_for_its_readers(service):
     group = await service.group(TOPIC, "shop")
-    reset = "/groups/{0}/reset?topic={1}&to=earliest&confirm={0}".format
+    async with service.client() as client:
+        numbers = {name: (await client.open_channel(name)).vcid for name in (TOPIC, "shop")}
+
+    def reset(name, topic):
+        number = numbers[topic.partition(":")[0]]
+        return f"/groups/{name}/reset?topic={topic}&to=earliest&confirm={number}"
+
     assert (await service.http("shop", reset(group, TOPIC), "POST"))[0] == 404
     assert (await service.http("shop", reset("pay.claimed", "shop"), "POST"))[0] == 400
     assert await service.offsets("pay.claimed") == {}

@@ -179,10 +179,13 @@ async def test_a_console_that_only_reads_tells_the_command_and_changes_nothing(s
     path = "/api/v1/channels/orders/subscriptions/mail/reset?to=latest"
     status, found, _ = await ask(service, path, method="POST")
     assert (status, found["may_change"], found["is_done"]) == (200, False, False)
-    assert found["command"] == "woodpecker subscription reset orders mail latest"
+    number = found["confirm"]
+    assert (
+        found["command"] == f"woodpecker subscription reset orders mail latest --if-number {number}"
+    )
     assert found["effect"].startswith("This will redeliver 0 messages and skip 40.")
     _check("/channels/orders/subscriptions/mail/reset", found, "post")
-    status, found, _ = await ask(service, f"{path}&confirm=mail", method="POST")
+    status, found, _ = await ask(service, f"{path}&confirm={number}", method="POST")
     assert (status, found["error"]["code"]) == (409, "conflict")
     (still,) = (await api(service, "/channels/orders/subscriptions"))["subscriptions"]
     assert still["lag"]["messages"] == 40

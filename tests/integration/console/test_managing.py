@@ -256,7 +256,7 @@ def test_a_reader_lands_on_the_channels_and_is_offered_commands_instead(browser,
         dialog.get_by_label("New position").fill("-5m")
         click(dialog, "Preview")
         expect(dialog.locator("code")).to_have_text(
-            f"woodpecker subscription reset -- {TOPIC} theirs -5m"
+            f"woodpecker subscription reset --if-number {number} -- {TOPIC} theirs -5m"
         )
         expect(dialog.locator(".pages button")).to_have_text(["Close"])
         click(dialog, "Close")
@@ -266,7 +266,7 @@ def test_a_reader_lands_on_the_channels_and_is_offered_commands_instead(browser,
         expect(dialog.locator(".pages button")).to_have_text(["Close"])
     for path in (
         f"delete?confirm={number}",
-        "subscriptions/theirs/reset?to=earliest&confirm=theirs",
+        f"subscriptions/theirs/reset?to=earliest&confirm={number}",
     ):
         assert post(service, "reader", f"/channels/{TOPIC}/{path}")[0] == 403
 

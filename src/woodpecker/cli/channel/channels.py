@@ -129,6 +129,15 @@ Protected = Annotated[
 ]
 
 
+def check_number(name: str, number: int, if_number: int | None) -> None:
+    """Apply ``--if-number`` to a change that does not go through the coordinator."""
+    if if_number not in (None, number):
+        raise NotFound(
+            f"channel {name!r} has the number {number}, not {if_number}, so it may have been "
+            "deleted and created again; nothing was changed"
+        )
+
+
 def add_to(app: typer.Typer) -> typer.Typer:
     """Register the commands of this file. Returns: their group."""
     group = CommandGroup(

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.base.text import one_line
+from woodpecker.cli.channel.channels import IfNumber, check_number
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.kafka_session import Brokers, with_kafka_admin
 from woodpecker.cli.common.output import print_facts, print_json, print_table, warn
@@ -95,6 +96,7 @@ def reset(
         ),
     ],
     kafka: Brokers = None,
+    if_number: IfNumber = None,
 ) -> None:
     """Set the offsets of a group in a topic.
 
@@ -112,6 +114,8 @@ def reset(
     async def work(admin: GroupAdmin) -> tuple[bool, dict[TopicPartition, int]]:
         is_new = not await admin.exists(group)
         pending = await admin.pending(group)
+        if if_number is not None:
+            check_number(name, await admin.number_of(name), if_number)
         moved = await admin.reset(group, name, time_ms, offset, partition)
         if pending & moved.keys():
             warn(

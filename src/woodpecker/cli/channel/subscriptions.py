@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.base.text import one_line
-from woodpecker.cli.channel.channels import ChannelName
+from woodpecker.cli.channel.channels import ChannelName, IfNumber, check_number
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
@@ -222,6 +222,7 @@ def reset(
             "or tick:T.",
         ),
     ],
+    if_number: IfNumber = None,
 ) -> None:
     """Move a subscription to another position.
 
@@ -234,6 +235,7 @@ def reset(
         from woodpecker.app.positions import start_of
 
         channel = await client.open_channel(name)
+        check_number(name, channel.vcid, if_number)
         return await channel.reset_subscription(
             cursor, start_of(position, "POSITION")
         ), channel.partitions

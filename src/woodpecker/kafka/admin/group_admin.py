@@ -14,6 +14,7 @@ from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOf
 from woodpecker.kafka.admin.cluster import Address, Admin, error_name
 from woodpecker.kafka.groups.share import SHARE
 from woodpecker.kafka.groups.subscriptions import CONSUMER, partitions_in, topics_in
+from woodpecker.kafka.topics.topic_ids import FOREIGN, vcid_in
 from woodpecker.kafka.wire import share_groups_api as shares
 from woodpecker.kafka.wire.consumer_groups_api import ConsumerDescribeRequest
 from woodpecker.kafka.wire.errors import Error
@@ -50,6 +51,7 @@ MOST_EMPTY_FETCHES = 2
 DEAD = "Dead"
 NO_COMMIT = -1
 OFFSET_FETCH, CONSUMER_GROUP_DESCRIBE, SHARE_GROUP_DESCRIBE = 9, 69, 77  # API keys
+TOPIC_IDS_FROM = 10  # a version of Metadata
 REQUIRE_STABLE_FROM = 7  # a version of OffsetFetch
 NO_TOPIC = (
     Error.UNKNOWN_TOPIC_OR_PARTITION,
@@ -264,6 +266,19 @@ class GroupAdmin(Admin):
             topic_partition: ends[topic_partition] if at < 0 else at
             for topic_partition, at in found.items()
         }
+
+    async def number_of(self, topic: str) -> int:
+        """Return the number of a topic's channel. Raises: NotFound."""
+        request = MetadataRequest(
+            topics=[MetadataTopic(name=topic)], allow_auto_topic_creation=False
+        )
+        answer = await self._ask(self._brokers[0], request, TOPIC_IDS_FROM)
+        (found,) = answer.topics
+        if found.error_code not in NO_TOPIC:
+            _check(found.error_code, topic)
+        if (number := vcid_in(answer.cluster_id or "", found.topic_id)) == FOREIGN:
+            raise NotFound(f"there is no channel {topic!r}: see `woodpecker channel list`")
+        return number
 
     async def bounds(self, topic: str) -> dict[int, tuple[int, int]]:
         """Return the first offset and the end offset of each partition of a topic."""

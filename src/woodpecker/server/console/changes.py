@@ -9,6 +9,7 @@ from woodpecker.log.rules.ids import check_name
 from woodpecker.server.console.answers import Change
 from woodpecker.server.console.asked import Draining, Resetting, ResettingGroup
 from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.channels import find_channel
 from woodpecker.server.console.commands import Plan, operands
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
@@ -28,9 +29,11 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
     name, cursor = check_name(asked.name, "channel"), check_name(asked.subscription, "cursor")
     start = start_of(asked.to, "to")
     parse_lasting_start(start, backend.runtime.now_us())  # refuses a time in the future
+    number = str((await find_channel(backend, name)).vcid)
+    words = operands(name, cursor, asked.to, options=["--if-number", number])
     plan = Plan(
-        words=["subscription", "reset", *operands(name, cursor, asked.to)],
-        action=Action.RESET_SUBSCRIPTION, name=cursor, topic=name, confirm=cursor,
+        words=["subscription", "reset", *words],
+        action=Action.RESET_SUBSCRIPTION, name=cursor, topic=name, confirm=number,
     )  # fmt: skip
     if asked.confirm:
         return await plan.apply(backend, asked.confirm)
@@ -119,10 +122,13 @@ async def _moved_over(
 async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
     """Move a Kafka group to another position in a topic. The group must have no members"""
     time_ms, offset = parse_kafka_position(asked.to)
-    words = ["group", "reset", *operands(asked.name, asked.topic, asked.to)]
-    plan = Plan(words=words, action=Action.USE_GROUP, name=asked.name, confirm=asked.name)
     topic, partition = partition_of(asked.topic)
     backend.reception.check(Action.READ, topic, VISITOR.get())
+    number = str((await find_channel(backend, topic)).vcid)
+    words = operands(asked.name, asked.topic, asked.to, options=["--if-number", number])
+    plan = Plan(
+        words=["group", "reset", *words], action=Action.USE_GROUP, name=asked.name, confirm=number
+    )
     admin = await admin_of(backend)
     if admin is None:
         raise NotFound("this service has no Kafka port")

@@ -87,9 +87,11 @@ class Plan:
         )
 
 
-def operands(*words: str) -> list[str]:
+def operands(*words: str, options: Sequence[str] = ()) -> list[str]:
     """Return a command's last words so that none, such as ``-5m``, is taken for an option."""
-    return ["--", *words] if any(word.startswith("-") for word in words) else [*words]
+    if any(word.startswith("-") for word in words):
+        return [*options, "--", *words]
+    return [*words, *options]
 
 
 async def run(view: View, words: Sequence[str]) -> Ran:
