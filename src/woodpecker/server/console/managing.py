@@ -6,8 +6,11 @@ coordinator. So a change never reaches a later channel of the same name.
 
 from __future__ import annotations
 
+import hashlib
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime
 
 from woodpecker.base.amounts import other_forms, whole_number
@@ -36,6 +39,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import Locate
 
 MOST_AGE_S, MOST_BYTES = (1 << 40) - 1, (1 << 63) - 1
+_HELD = re.compile(r"-held-([0-9]{1,16})-")
 
 
 async def create_channel(backend: Backend, asked: Creating) -> Change:
@@ -74,13 +78,22 @@ async def change_retention(backend: Backend, asked: Retaining) -> Change:
         confirm=f"{info.vcid}-{old_age_s or 'any'}-{'any' if old_bytes is None else old_bytes}",
     )
     if asked.confirm:
+        if (shown := _HELD.search(asked.confirm)) and _may_count(backend, Action.CONFIGURE, info):
+            # With the preview's own cutoff, messages that have aged since then make no difference.
+            before_us = int(shown[1])
+            old = await _older_than(backend, info, before_us, count_ms=0)
+            plan = replace(plan, confirm=plan.confirm + _held(backend, info, before_us, old))
         return await plan.apply(backend, asked.confirm)
     with _as_invalid():
         options = Options(compact=None, retention_bytes=size_bytes, retention_age_s=age_s)
         settings_for(options, info.attributes, old_age_s)
         topic_attributes.changed(info.attributes, old_age_s, given=(), without=(), new_age_s=age_s)
     age_s, size_bytes = _if_lower(age_s, old_age_s), _if_lower(size_bytes, old_bytes)
-    effects = [await _expiring(backend, info, age_s, asked.age)] if age_s else []
+    effects = []
+    if age_s:
+        effect, held = await _expiring(backend, info, age_s, asked.age)
+        effects.append(effect)
+        plan = replace(plan, confirm=plan.confirm + held)
     effects += [await _exceeding(backend, info, size_bytes)] if size_bytes else []
     effects.append(
         "Removed messages cannot be brought back."
@@ -189,19 +202,36 @@ async def _contents(backend: Backend, name: str) -> list[str]:
     return lost
 
 
-async def _older(channel: Channel, before: StartInput) -> ChannelTrim:
-    return await channel.trim(before, dry_run=True, force=True, count_for_s=COUNT_MS / 1000)
+async def _older(channel: Channel, before: StartInput, count_ms: float = COUNT_MS) -> ChannelTrim:
+    return await channel.trim(before, dry_run=True, force=True, count_for_s=count_ms / 1000)
 
 
-async def _expiring(backend: Backend, info: ChannelInfo, age_s: int, typed: str) -> str:
-    age = _age_text(typed)
-    if not _may_count(backend, Action.CONFIGURE, info):
-        return f"This will remove the messages that are older than {age}."
-    before = datetime.fromtimestamp(max(backend.runtime.now_us() / 1e6 - age_s, 0), UTC)
+async def _older_than(
+    backend: Backend, info: ChannelInfo, before_us: int, count_ms: float = COUNT_MS
+) -> ChannelTrim:
     async with backend.service() as client:
         channel = await client.open_channel(info.name)
         async with in_time(backend, channel, PREVIEW_S):
-            old = await _older(channel, before)
+            return await _older(channel, datetime.fromtimestamp(before_us / 1e6, UTC), count_ms)
+
+
+def _held(backend: Backend, info: ChannelInfo, before_us: int, old: ChannelTrim) -> str:
+    """Return the end of a ``confirm``, which stands for the consumers that hold old messages."""
+    if not old.behind:
+        return ""
+    # Names that the visitor may not see could be guessed from a hash, so they are only counted.
+    allows = backend.reception.allows
+    names = sorted(one if allows(Action.SEE_GROUP, one, info.name) else "" for one in old.behind)
+    return f"-held-{before_us}-{hashlib.sha256(repr(names).encode()).hexdigest()[:16]}"
+
+
+async def _expiring(backend: Backend, info: ChannelInfo, age_s: int, typed: str) -> tuple[str, str]:
+    """Return the effect of a lower age, and what ``_held`` adds to its ``confirm``."""
+    age = _age_text(typed)
+    if not _may_count(backend, Action.CONFIGURE, info):
+        return f"This will remove the messages that are older than {age}.", ""
+    before_us = max(backend.runtime.now_us() - age_s * 1_000_000, 0)
+    old = await _older_than(backend, info, before_us)
     bound = "up to " if old.behind and old.is_exact else ""
     text = (
         f"This will remove {bound}{_messages(old.messages, old.bytes, is_exact=old.is_exact)} now, and "
@@ -210,7 +240,7 @@ async def _expiring(backend: Backend, info: ChannelInfo, age_s: int, typed: str)
     if old.behind:
         holders = _listed(backend, "consumer", set(old.behind), info.name)
         text += f" Some will stay for as long as they are needed by {holders}."
-    return text
+    return text, _held(backend, info, before_us, old)
 
 
 async def _exceeding(backend: Backend, info: ChannelInfo, size_bytes: int) -> str:
