@@ -128,7 +128,7 @@ def test_an_oauth_token_logs_in_with_the_permissions_of_its_user(browser, tmp_pa
             assert token not in page.evaluate("Object.values(localStorage)")
             url = f"http://{server.http}/api/v1/channels/salaries/create?confirm=salaries"
             assert (
-                page.request.post(url, headers={"Authorization": f"Bearer {token}"}).status == 404
+                page.request.post(url, headers={"Authorization": f"Bearer {token}"}).status == 403
             )
             click(page, "Log out")
             expect(page.locator("h1")).to_have_text("Log in")

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.streaming.auth.authorizer import Authorizer, Principal, token_of
+from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core.access.callers import caller_text
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -124,7 +125,13 @@ class UsersOnly:
     def refusal(
         self, action: Action, name: str, visitor: Visitor, topic: str = ""
     ) -> Refusal | None:
-        return self._authorizer.refusal(action, name, visitor or Principal(), topic)
+        principal = visitor or Principal()
+        found = self._authorizer.refusal(action, name, principal, topic)
+        if found is None or action is not Action.CREATE or found.kind is not ErrorCode.NOT_FOUND:
+            return found
+        # That a channel is missing is no reason against creating it. This text hides it as well.
+        text = explain(self._authorizer.permissions(principal), principal.who, action, name)
+        return Refusal(kind=ErrorCode.DENIED, message=text)
 
     def reads_everything(self, visitor: Visitor) -> bool:
         return self._authorizer.permissions(visitor or Principal()).reads_everything
