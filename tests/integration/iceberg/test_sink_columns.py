@@ -426,14 +426,26 @@ async def test_names_that_differ_after_a_nul_get_their_own_columns(shop):
     assert shop.rows("a_b", "a_c", "error") == [{"a_b": 1, "a_c": 2, "error": None}]
 
 
-@pytest.mark.parametrize("depth", [70, 325])
-async def test_a_deep_avro_schema_ends_in_json_text(shop, depth):
+async def copy_deep_avro(shop, depth):
     schema = '"int"'
     for level in range(depth):
         schema = json.dumps(record(f"Level{level}", a="?")).replace('"?"', schema)
     with serving() as registry:
-        await shop.send(registry.add({"schema": schema})["id"].to_bytes(5) + b"\x0e")
+        payload = registry.add({"schema": schema})["id"].to_bytes(5) + b"\x0e"
+        await shop.send(payload)
         await shop.copy(schema_registry=registry.url)
+    return payload
+
+
+async def test_avro_that_is_too_deep_to_decode_keeps_its_payload(shop):
+    payload = await copy_deep_avro(shop, 325)
+    [row] = shop.rows("raw_payload", "error")
+    assert row["raw_payload"] == payload and "depth of 200" in row["error"]
+
+
+@pytest.mark.parametrize("depth", [70, 195])
+async def test_a_deep_avro_schema_ends_in_json_text(shop, depth):
+    await copy_deep_avro(shop, depth)
     [row] = shop.rows("a", "error")
     assert row["error"] is None and '{"a":7}' in str(row["a"])
 
