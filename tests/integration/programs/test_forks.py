@@ -134,8 +134,10 @@ GENERATIONS = """
 """
 # With its own support of forks, gRPC starts threads in the child, and those can crash it.
 NO_THREADS = """
-    import os, signal, sys
+    import os, signal, sys, warnings
     import woodpecker as wp
+
+    warnings.filterwarnings("ignore", ".* is multi-threaded")  # the parent keeps gRPC's threads
 
     for generation in range(2):
         with wp.blocking.streaming.connect(sys.argv[1]) as streaming:
