@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import time
 
 import pytest
 from tests.integration.access.access_kit import Secured
@@ -103,3 +104,26 @@ def test_a_creation_beyond_the_users_names_is_refused_for_the_permission(service
         assert f"user grant manager manage {name}" in why_not
         status, found = post(service, "manager", f"/channels/{name}/create?confirm={name}")
         assert (status, found["error"]["message"]) == (403, why_not)
+
+
+def test_a_preview_names_the_dead_letters_that_the_channel_holds(service):
+    async def reject(client):
+        await client.create_channel("pay.failed")
+        channel = await client.create_channel("pay.jobs")
+        async with channel.producer() as producer:
+            await producer.send_many([b"job"] * 2)
+        async with channel.subscribe("pdf", shared=True, dead_letters="pay.failed") as jobs:
+            for _ in range(2):
+                await jobs.reject(await anext(jobs))
+
+    def effect(path):
+        return preview(service, f"/channels/{path}")["effect"]
+
+    with_client(service, reject)
+    held = "holds 2 dead letters of queue pdf of pay.jobs"
+    while "pay.jobs has 2 dead" not in str(result_of(lambda: service.http("admin", "/overview"))):
+        time.sleep(0.2)
+    for path in ("delete", "retention?age=1d", "retention?size=1GB"):
+        assert held in effect(f"pay.failed/{path}")
+    assert "dead letter" not in effect("pay.failed/retention?age=0")
+    assert "dead letter" not in effect("pay.jobs/delete")

@@ -60,8 +60,7 @@ def lag_answer(lag: Lag) -> answers.Lag:
 
 async def letter_needs(backend: Backend, state: ClusterState) -> list[Need]:
     """Return a notice for each of the queues with the most letters that the visitor may see."""
-    statuses = [pchannel.status for pchannel in state.pchannels if pchannel.status]
-    names = sorted({name for status in statuses for name in status.with_dead_letters})
+    names = _with_letters(state)
     if not names:
         return []
     found = await backend.shared("dead letters", CACHED_MS, lambda: _of_channels(backend, names))
@@ -83,10 +82,40 @@ async def letter_needs(backend: Backend, state: ClusterState) -> list[Need]:
     return needs
 
 
+async def letters_in(backend: Backend, target: str) -> str:
+    """Return a sentence about the letters that the channel ``target`` holds, or "" if none is found."""
+    names = _with_letters(await backend.cluster())
+    found = await _of_channels(backend, names, target) if names else []
+    if not found:
+        return ""
+    allows = backend.reception.allows
+    seen = [
+        f"queue {queue} of {channel}"
+        for channel, queue, _ in found
+        if allows(Action.SEE, channel) and allows(Action.SEE_GROUP, queue, channel)
+    ][:SHOWN]
+    if hidden := len(found) - len(seen):
+        seen.append(counted(hidden, "further queue" if seen else "queue"))
+    bound = "" if all(lag.is_exact for _, _, lag in found) else "at least "
+    letters = counted(sum(lag.messages for _, _, lag in found), "dead letter")
+    return (
+        f"The channel holds {bound}{letters} of {' and '.join(seen)}. "
+        "A letter that is removed can no longer be sent back."
+    )
+
+
+def _with_letters(state: ClusterState) -> list[str]:
+    statuses = [pchannel.status for pchannel in state.pchannels if pchannel.status]
+    return sorted({name for status in statuses for name in status.with_dead_letters})
+
+
 async def _of_channels(
-    backend: Backend, partitions: Sequence[str]
+    backend: Backend, partitions: Sequence[str], target: str = ""
 ) -> list[tuple[str, str, answers.Lag]]:
-    """Return channel, queue and letters, the most first. An outage must not hold up the overview."""
+    """Return channel, queue and letters, the most first. An outage must not hold up the overview.
+
+    With ``target``, only the queues that send their letters to that channel count.
+    """
     found: list[tuple[str, str, answers.Lag]] = []
 
     async def look(name: str) -> None:
@@ -94,7 +123,7 @@ async def _of_channels(
         with suppress(NotFound):
             async with backend.service() as client:
                 for state in await (await client.open_channel(name)).subscriptions():
-                    if state.queue is not None:
+                    if state.queue is not None and target in ("", state.queue.dead_letters):
                         parts[state.name].append(state.queue)
         queues = {own: answers.Queue(**asdict(total_of(each))) for own, each in parts.items()}
         letters = await letters_of(backend, name, queues, COUNT_S)

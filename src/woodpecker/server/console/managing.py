@@ -24,6 +24,7 @@ from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.changes import COUNT_MS, PREVIEW_S
 from woodpecker.server.console.channels import find_channel
 from woodpecker.server.console.commands import Plan
+from woodpecker.server.console.letters import letters_in
 from woodpecker.server.console.partitions import AT_ONCE, read_point_of
 from woodpecker.server.console.slow_reads import in_time
 from woodpecker.streaming.client.channel import Channel
@@ -95,6 +96,8 @@ async def change_retention(backend: Backend, asked: Retaining) -> Change:
         effects.append(effect)
         plan = replace(plan, confirm=plan.confirm + held)
     effects += [await _exceeding(backend, info, size_bytes)] if size_bytes else []
+    if effects and (letters := await _letters(backend, Action.CONFIGURE, info)):
+        effects.append(letters)
     effects.append(
         "Removed messages cannot be brought back."
         if effects
@@ -120,6 +123,8 @@ async def delete_channel(backend: Backend, asked: Deleting) -> Change:
     if _may_count(backend, Action.DELETE, info):
         lost = await _contents(backend, info.name)
     effect = f"This will delete {info.name} with {' and '.join(lost)}. It cannot be undone."
+    if letters := await _letters(backend, Action.DELETE, info):
+        effect += f" {letters}"
     if source_of(info.attributes):
         effect += " This channel is a mirror, and its source is not changed."
     return plan.preview(backend, effect)
@@ -170,6 +175,10 @@ def _as_invalid() -> Iterator[None]:
 def _may_count(backend: Backend, action: Action, info: ChannelInfo) -> bool:
     """A channel's contents are shown to its readers, and to those who may destroy them."""
     return any(backend.reception.allows(one, info.name) for one in (Action.READ, action))
+
+
+async def _letters(backend: Backend, action: Action, info: ChannelInfo) -> str:
+    return await letters_in(backend, info.name) if _may_count(backend, action, info) else ""
 
 
 def _messages(count: int, size_bytes: int, *, is_exact: bool) -> str:
