@@ -394,3 +394,29 @@ def test_a_message_without_an_answer_has_an_unknown_outcome_and_is_not_repeated(
     expect(button(page, "Send")).to_be_disabled()
     assert posts.count("POST") == 1
     assert stored(service, "unsure") in ([], [b"maybe"])
+
+
+def test_going_back_closes_a_dialog(page: Page, service: Serving) -> None:
+    send(service, "left")
+    page.goto(f"http://{service.http}/#/channels")
+    page.get_by_role("link", name="left", exact=True).click()
+    expect(page.locator("h1")).to_have_text("left")
+    button(page, "Delete channel left").click()
+    expect(page.get_by_role("dialog")).to_be_visible()
+    page.go_back()
+    expect(page.locator("h1")).to_have_text("Channels")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def test_a_dialog_says_that_it_waits_for_a_frozen_member(page: Page, service: Serving) -> None:
+    send(service, "awaited")
+    visit(page, service, "awaited")
+    write(page, "late")
+    dialog = page.get_by_role("dialog")
+    with frozen(service):
+        button(page, "Send").click()
+        page.clock.fast_forward(9_000)
+        expect(dialog.get_by_role("alert")).to_contain_text("has not responded for 8 s")
+        expect(button(page, "Sending …")).to_be_disabled()
+    expect(dialog).to_contain_text("Sent to partition 0")
+    expect(dialog.get_by_role("alert")).to_have_count(0)

@@ -122,7 +122,8 @@ export async function change(route, body) {
   }
 }
 
-// The state of a button or form: { run, reset, isBusy, isBlocked, found, error }. `<Trouble state=…>` shows its error.
+// The state of a button or form: { run, reset, isBusy, isBlocked, found, error }. `<Trouble state=…>` shows its error,
+// which also says so while the work is late.
 // `run(...)` calls `work(...)`, whose result becomes `found`. It does nothing while `isBlocked`, which holds while the
 // work runs, and from a success or an unknown outcome until `reset()`: a double click can be slower than the member.
 // Work that `isRepeatable`, such as a preview, blocks only while it runs, and `reset()` discards its pending result.
@@ -135,12 +136,17 @@ export function useAction(work, { isRepeatable = false } = {}) {
     if (state.current.isBlocked) return;
     const running = { isBusy: true, isBlocked: true };
     set(running);
+    const late = setTimeout(() => {
+      running.error = new Refused("away", `${silentFor(LATE_MS).message}; still waiting`);
+      render({});
+    }, LATE_MS);
     let result;
     try {
       result = { found: await work(...values), isBlocked: !isRepeatable };
     } catch (error) {
       result = { error, isBlocked: !isRepeatable && error.code === "outcome_unknown" };
     }
+    clearTimeout(late);
     if (state.current === running) set(result);
   };
   const reset = () => (isRepeatable || !state.current.isBusy) && set({});

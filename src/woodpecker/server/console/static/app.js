@@ -48,6 +48,7 @@ function App() {
   const [stranger, setStranger] = useState(""); // why the user has to log in
   const main = useRef(null);
   const [dialog, setDialog] = useState(null);
+  const ledTo = useRef(null); // the address that a dialog has moved to, where it stays to show its result
   const [round, setRound] = useState(0); // counts the changes after which the page was read afresh
   const asked = usePoll(stranger ? null : "/session", SESSION_MS);
   const session = asked.found;
@@ -55,12 +56,15 @@ function App() {
   dialogs.open = setDialog;
   const showAfresh = (address) => {
     location.hash = address;
+    ledTo.current = location.hash;
     setAt(place());
     setRound((last) => last + 1);
   };
   const offered = PAGES.filter(([page]) => !NEEDS[page] || (session ? session[NEEDS[page]] : asked.error));
   useEffect(() => {
     const move = () => {
+      if (location.hash !== ledTo.current) document.querySelector("dialog[open]")?.close();
+      ledTo.current = null;
       setAt(place());
       main.current.focus();
       scrollTo(0, 0);
