@@ -85,6 +85,8 @@ def other_forms(name: str) -> str:
     unit = name.rpartition("_")[2]
     if unit == "bytes":
         return f", or {SIZE_FORMS}"
+    if unit == "s":  # which may have to be whole
+        return ", or a duration such as 90s, 1h30m or 7d"
     return f", or {DURATION_FORMS}" if unit in _PER_SECOND else ""
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import re
 import signal
@@ -19,6 +20,7 @@ from tests.integration.streaming_kit import Serving, payloads, up
 from woodpecker.app.streaming import connect
 from woodpecker.streaming.client.messages import Message
 
+JSON = {"Content-Type": "application/json"}
 SET_HIDDEN = """hidden => {
   Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
   document.dispatchEvent(new Event("visibilitychange"));
@@ -240,6 +242,9 @@ def test_a_message_that_is_too_large_gets_the_limit_and_a_command(
     button(page, "Send").click()
     expect(page.get_by_role("alert")).to_contain_text("at most 65536")
     expect(page.get_by_role("dialog")).to_contain_text("woodpecker produce large FILE")
+    page.get_by_label("Message key").fill("a b")
+    button(page, "Send").click()
+    expect(page.get_by_role("dialog")).to_contain_text("woodpecker produce large FILE --key 'a b'")
     assert stored(service, "large") == []
 
 
@@ -420,3 +425,21 @@ def test_a_dialog_says_that_it_waits_for_a_frozen_member(page: Page, service: Se
         expect(button(page, "Sending …")).to_be_disabled()
     expect(dialog).to_contain_text("Sent to partition 0")
     expect(dialog.get_by_role("alert")).to_have_count(0)
+
+
+def test_bytes_are_sent_as_they_are_typed_in_a_search(page: Page, service: Serving) -> None:
+    send(service, "typed")
+    visit(page, service, "typed")
+    write(page, "hex:fe 01")
+    page.get_by_label("Message key").fill("hex:00ff")
+    button(page, "Send").click()
+    expect(page.get_by_role("dialog")).to_contain_text("Sent to partition 0")
+    route = f"http://{service.http}/api/v1/channels/typed/messages"
+    (message,) = page.request.get(route).json()["messages"]
+    assert (message.get("key_base64"), message.get("payload_base64")) == ("AP8=", "/gE=")
+    for body in (
+        {},
+        {"payload": "", "payload_base64": ""},
+        {"payload": "", "key": "", "key_base64": ""},
+    ):
+        assert page.request.post(route, data=json.dumps(body), headers=JSON).status == 400

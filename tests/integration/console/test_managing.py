@@ -136,7 +136,7 @@ def test_a_shorter_retention_shows_what_it_removes_and_who_holds_it(browser, ser
         click(page, "Change retention of pay.old")
         dialog.get_by_label("Maximum age").fill("soon")
         click(dialog, "Preview")
-        expect(dialog.get_by_role("alert")).to_contain_text("such as 250ms, 1h30m or 7d")
+        expect(dialog.get_by_role("alert")).to_contain_text("such as 90s, 1h30m or 7d")
         while (
             " 20 messages"
             not in post(service, "admin", "/channels/pay.old/retention?age=1")[1]["effect"]

@@ -127,3 +127,13 @@ def test_a_preview_names_the_dead_letters_that_the_channel_holds(service):
         assert held in effect(f"pay.failed/{path}")
     assert "dead letter" not in effect("pay.failed/retention?age=0")
     assert "dead letter" not in effect("pay.jobs/delete")
+
+
+def test_a_refused_value_gets_advice_that_works(service):
+    for query, advice in (
+        ("age=1ms", "such as 90s, 1h30m or 7d"),
+        ("partitions=0", "partitions must be at least 1"),
+        ("partitions=two", "partitions must be a whole number"),
+    ):
+        status, found = post(service, "admin", f"/channels/pay.new/create?{query}")
+        assert status == 400 and advice in found["error"]["message"], found

@@ -116,6 +116,6 @@ def test_sizes_and_spans_as_options(cli: Cli) -> None:
     options = cli.json("log", "describe", "x")["options"]
     assert (options["retention_age_s"], options["retention_bytes"]) == (604_800, 10**9)
     assert options["segment_max_bytes"] == 64 << 20
-    assert "or a duration such as 250ms, 1h30m or 7d" in cli.fails(
+    assert "or a duration such as 90s, 1h30m or 7d" in cli.fails(
         2, "channel", "create", "x", "--retention-age-s", "soon"
     )

@@ -119,11 +119,19 @@ class OfPartitions(Named):
 class NewMessage(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     """A message to send. Without ``partition``, its key or else chance chooses the partition."""
 
-    payload: str
+    payload: str | None = None
+    payload_base64: Annotated[bytes | None, Meta(description="A binary payload instead.")] = None
     key: str | None = None
+    key_base64: Annotated[bytes | None, Meta(description="A binary key instead.")] = None
     type: str | None = None
     properties: dict[str, str] | None = None
     partition: Seq | None = None
+
+    def __post_init__(self) -> None:
+        if (self.payload is None) == (self.payload_base64 is None):
+            raise ValueError("give either payload or payload_base64")
+        if self.key is not None and self.key_base64 is not None:
+            raise ValueError("give key or key_base64, but not both")
 
 
 class Sending(Named):

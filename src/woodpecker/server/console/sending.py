@@ -22,9 +22,9 @@ async def send_message(backend: Backend, asked: Sending) -> Sent:
     if not backend.view.may_change:
         raise Conflict(READ_ONLY)
     given = asked.body
-    message = Message(
-        given.payload.encode(), key=given.key, type=given.type, properties=given.properties
-    )
+    payload = given.payload_base64 or (given.payload or "").encode()
+    key = given.key if given.key_base64 is None else given.key_base64
+    message = Message(payload, key=key, type=given.type, properties=given.properties)
     async with backend.service() as client:
         channel = await client.open_channel(asked.name)
         # Choosing the partition here avoids opening a producer for each of them.

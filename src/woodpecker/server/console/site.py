@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import logging
+import re
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import cache
@@ -315,7 +316,20 @@ def _asked(route: Route, names: Mapping[str, str], request: Request) -> object:
             given[BODY] = _body(request, route.body)
         return msgspec.convert(given, route.takes, strict=False)
     except msgspec.ValidationError as error:
-        raise InvalidRequest(str(error)) from None
+        raise InvalidRequest(_plainly(str(error))) from None
+
+
+def _plainly(problem: str) -> str:
+    """Reword msgspec's refusal of a number, because people type these into forms."""
+    found = re.fullmatch(
+        r"Expected `int[^`]*`(?: ([<>])= (\d+)|, got .*) - at `\$\.(\w+)`", problem
+    )
+    if found is None:
+        return problem
+    side, bound, name = found.groups()
+    if side is None:
+        return f"{name} must be a whole number"
+    return f"{name} must be at {'least' if side == '>' else 'most'} {bound}"
 
 
 def _body(request: Request, kind: type[msgspec.Struct]) -> msgspec.Struct:

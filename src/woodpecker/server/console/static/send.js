@@ -4,11 +4,27 @@ import { html, useRef } from "./vendor/htm-preact.js";
 import { change, path, useAction } from "./api.js";
 import { quoted } from "./letters.js";
 import { Command, State, Text, Trouble } from "./parts.js";
+import { TYPED_VALUE, parameterOf } from "./values.js";
+
+// The command for a message that is too large. An argument cannot hold every byte, so binary values go into the file.
+function FromFile({ name, message }) {
+  const isBinary = message.key_base64 || message.payload_base64;
+  const target = quoted(message.partition === null ? name : `${name}:${message.partition}`);
+  const options = isBinary ? " --format jsonl" : message.key ? ` --key ${quoted(message.key)}` : "";
+  const fields = Object.keys(message).filter((field) => field !== "partition");
+  return html`<p>
+      This message is too large for the console, and was not sent. Send it from a file, in which each line is one message${
+        isBinary && `, as JSON with ${fields.join(" and ")}`}:
+    </p>
+    <${Command} text=${`woodpecker produce ${target} FILE${options}`} />`;
+}
 
 export function Send({ name, partitions, onSent }) {
   const dialog = useRef(null);
+  const tried = useRef(null);
   const sending = useAction(async ({ payload, key, partition }) => {
-    const message = { payload, key: key || null, partition: partition ? Number(partition) : null };
+    const message = { ...parameterOf("payload", payload), ...(key && parameterOf("key", key)), partition: partition ? Number(partition) : null };
+    tried.current = message;
     const sent = await change(path("channels", name, "messages"), message);
     onSent();
     return sent;
@@ -21,7 +37,7 @@ export function Send({ name, partitions, onSent }) {
       <p class="lead">Consumers will receive it like any other message.</p>
       <form onSubmit=${submit} onInput=${sending.reset}>
         <div class="tools">
-          <label>Message key <input name="key" placeholder="none" autocomplete="off" /></label>
+          <label>Message key <input name="key" placeholder="none" autocomplete="off" ...${TYPED_VALUE} /></label>
           ${partitions > 1 && html`<label>To partition
             <input name="partition" type="number" min="0" max=${partitions - 1} placeholder="automatic" />
           </label>`}
@@ -30,9 +46,7 @@ export function Send({ name, partitions, onSent }) {
         <div aria-live="polite">
           ${sending.found && html`<p><${State} kind="good">Sent to partition ${sending.found.partition}.<//></p>`}
           <${Trouble} state=${sending} />
-          ${sending.error?.code === "too_large" &&
-          html`<p>This message is too large for the console, and was not sent. Send it from a file, in which each line is one message:</p>
-            <${Command} text=${`woodpecker produce ${quoted(name)} FILE`} />`}
+          ${sending.error?.code === "too_large" && html`<${FromFile} name=${name} message=${tried.current} />`}
         </div>
         <div class="pages">
           <button class="main" disabled=${sending.isBlocked}>${sending.isBusy ? "Sending …" : "Send"}</button>
