@@ -15,8 +15,8 @@ from woodpecker.streaming.client.replicas import descriptions
 from woodpecker.streaming.client.replicas.descriptions import ReplicaDescription
 from woodpecker.streaming.client.subscriptions.admin import (
     Lag,
-    Progress,
     SubscriptionAdmin,
+    SubscriptionProgress,
     SubscriptionState,
     sum_of,
 )
@@ -175,7 +175,7 @@ class ChannelAdmin(QueueAdmin):
     def _placed(self, position: Position, index: int = 0) -> Position:
         return position.boundary_of(origin_of(self._layout.partitions[index]))
 
-    async def _progress(self, cursor: str) -> Progress:
+    async def _progress(self, cursor: str) -> SubscriptionProgress:
         """Return what a subscription has finished in the first partition."""
         return await self._admin_of(self._layout.first).progress(cursor)
 

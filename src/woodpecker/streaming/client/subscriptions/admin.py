@@ -90,7 +90,7 @@ class Lag:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Progress:
+class SubscriptionProgress:
     """What a subscription has finished in one partition, possibly out of order.
 
     Attributes:
@@ -182,11 +182,11 @@ class SubscriptionAdmin:
         end = await self.end()
         return await self.count(start_at(at.done), end, at.where, count_for_s, at.is_done)
 
-    async def progress(self, name: str) -> Progress:
+    async def progress(self, name: str) -> SubscriptionProgress:
         """Return which messages a subscription has finished."""
         if (queue := await self._queue(name, locate=True)) is not None:
             closed = queue.closed
-            return Progress(
+            return SubscriptionProgress(
                 done=_done_of(queue),
                 where=queue.where,
                 is_done=_done_in_queue(queue),
@@ -194,7 +194,7 @@ class SubscriptionAdmin:
             )
         state = await self._seen(name)
         ranges = state.ranges
-        return Progress(
+        return SubscriptionProgress(
             done=state.done,
             where=state.where,
             is_done=_acknowledged(state),
