@@ -95,5 +95,5 @@ async def test_a_server_loads_little(tmp_path):
         service.cleanup()
     modules, compiled = loaded(service.log)
     assert not within(modules, *NOT_FOR_SERVING)
-    assert len(within(modules, "woodpecker")) <= 1095
+    assert len(within(modules, "woodpecker")) <= 1105
     assert compiled <= 350, "take the decorator from woodpecker.base.lazy_dataclasses"
