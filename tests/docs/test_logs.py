@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import re
+import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 from tests.docs import pages
+from tests.docs.repl import paste
 
 pytestmark = pytest.mark.integration
 
@@ -17,15 +18,9 @@ DETAILS = "docs/reference/log-details.md"
 
 
 def test_the_blocks_run_in_the_interpreter_that_the_guide_names(tmp_path: Path) -> None:
-    """Unlike a script, it needs a blank line after a compound statement, and echoes values."""
     assert "`python -m asyncio`" in (pages.ROOT / PAGE).read_text(encoding="utf-8")
-    typed = "\n\n".join([*pages.blocks(PAGE, "python"), "await client.close()", ""])
-    done = subprocess.run(
-        [sys.executable, "-m", "asyncio"], input=typed.replace("/tmp/woodpecker-", f"{tmp_path}/"),
-        capture_output=True, text=True, check=True, timeout=100,
-    )  # fmt: skip
-    assert not re.search(r"Error|Traceback", done.stderr), done.stderr
-    printed = re.sub(r"(>>>|\.\.\.) ", "", done.stdout).strip().splitlines()
+    blocks = [*pages.blocks(PAGE, "python"), "await client.close()"]
+    printed = paste([one.replace("/tmp/woodpecker-", f"{tmp_path}/") for one in blocks], os.environ)
     assert len(printed) < 100
     first = printed.index("True")
     assert printed[first : first + 3] == ["True", "True", "0 b'paid' ((b'shop', b'12'),)"]

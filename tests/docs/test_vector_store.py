@@ -5,13 +5,12 @@ from __future__ import annotations
 import ast
 import json
 import os
-import re
-import subprocess
 import sys
 from contextlib import AsyncExitStack
 
 import pytest
 from tests.docs import pages
+from tests.docs.repl import paste
 from tests.kafka.conftest import pip_installed
 from tests.kit.servers.certificates import make_certificates
 
@@ -48,13 +47,7 @@ def check_the_output(printed):
 
 
 def type_in(shell, blocks):
-    """What ``python -m asyncio`` prints. It needs a blank line after a compound statement."""
-    done = subprocess.run(
-        [sys.executable, "-m", "asyncio"], input=shell.text("\n\n".join([*blocks, ""])),
-        env=shell.env, capture_output=True, text=True, check=True, timeout=100,
-    )  # fmt: skip
-    assert not re.search(r"Error|Traceback", done.stderr), done.stderr
-    return re.sub(r"(>>>|\.\.\.) ", "", done.stdout).splitlines()
+    return paste([shell.text(block) for block in blocks], shell.env)
 
 
 def test_the_pages_name_the_tested_command_and_data():

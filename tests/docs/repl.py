@@ -1,0 +1,56 @@
+"""Pastes blocks of code into ``python -m asyncio`` on a terminal, as a reader of the manual does.
+
+A pipe would not do, because that interpreter then takes each line for a whole statement.
+"""
+
+import os
+import pty
+import re
+import select
+import subprocess
+import sys
+import time
+from tempfile import NamedTemporaryFile
+
+PATIENCE_S = 100
+DONE = "-- the block has ended --"
+PROMPTING, PASTE_BEGINS, PASTE_ENDS = "\x1b[?2004h", "\x1b[200~", "\x1b[201~"
+
+
+def paste(blocks, env):
+    """Returns the lines that the blocks print. None of them may raise an exception."""
+    terminal, inner = pty.openpty()
+    argv, env = [sys.executable, "-m", "asyncio"], {**env, "TERM": "xterm"}
+    with (
+        NamedTemporaryFile("r") as output,
+        NamedTemporaryFile() as history,
+        subprocess.Popen(
+            argv, stdin=inner, stdout=inner, stderr=inner, env=env | {"PYTHON_HISTORY": history.name}
+        ) as process,
+    ):  # fmt: skip
+        # The terminal also shows the code, in colours.
+        redirect = f"import sys\nsys.stdout = sys.stderr = open({output.name!r}, 'w', 1)"
+        printed, deadline = "", time.monotonic() + PATIENCE_S
+
+        def wait_for(shown, blocks_done=0):
+            nonlocal printed
+            screen = b""
+            while shown.encode() not in screen or printed.count(DONE) < blocks_done:
+                assert time.monotonic() < deadline, (printed, screen)
+                if select.select([terminal], [], [], 0.05)[0]:
+                    screen += os.read(terminal, 1 << 16)
+                printed += output.read()
+                assert not re.search(r"Error|Traceback", printed), printed
+
+        try:
+            wait_for(PROMPTING)
+            for count, block in enumerate([redirect, *blocks], 1):
+                os.write(terminal, f"{PASTE_BEGINS}{block}\nprint({DONE!r})\n{PASTE_ENDS}".encode())
+                wait_for(DONE)  # an earlier Enter would count as pasted
+                os.write(terminal, b"\r")
+                wait_for(PROMPTING, count)
+        finally:
+            process.kill()
+            os.close(terminal)
+            os.close(inner)
+    return [line for line in printed.splitlines() if line != DONE]
