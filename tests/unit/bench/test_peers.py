@@ -17,6 +17,6 @@ def test_what_is_missing_is_named_in_one_line(tmp_path):
 
 async def test_a_broker_without_java_is_not_here(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(NotHere, match="install java"):
+    with pytest.raises(NotHere, match="install Java"):
         async with kafka_server.kafka_server(tmp_path, tmp_path):
             pass

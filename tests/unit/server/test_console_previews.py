@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -12,6 +13,7 @@ from tests.unit.kafka.test_group_admin import admin_of, commit
 from woodpecker.errors import InvalidRequest
 from woodpecker.server.console import changes
 from woodpecker.server.console.asked import Resetting, ResettingGroup
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.node.read.moving_starts import delete_below
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -38,7 +40,10 @@ def backend_of(service):
     return SimpleNamespace(
         runtime=service.runtime,
         service=lambda: nullcontext(service.native),
-        reception=SimpleNamespace(check=lambda *_: None, why_not=lambda *_: ""),
+        ask=partial(ask_coordinator, service.native.environment),
+        reception=SimpleNamespace(
+            check=lambda *_: None, why_not=lambda *_: "", allows=lambda *_: True
+        ),
         view=SimpleNamespace(may_change=False),
     )
 
