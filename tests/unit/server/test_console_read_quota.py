@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -16,6 +17,7 @@ from woodpecker.server.console import changes, messages
 from woodpecker.server.console.asked import Reading, Resetting
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.search import read_messages
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.testing.virtual import on_virtual_time
 
 ADVICE = "reading is limited by the quota 'db' to 10 bytes/s.*woodpecker quota set"
@@ -42,7 +44,8 @@ async def replayed(rate=10):
                     decoding=Decoding(None, runtime),
                     service=lambda: nullcontext(client),
                     rules=access.load,
-                    reception=SimpleNamespace(check=lambda *_: None),
+                    ask=partial(ask_coordinator, client.environment),
+                    reception=SimpleNamespace(check=lambda *_: None, allows=lambda *_: True),
                 )
         finally:
             await cancel_and_wait(replay)
