@@ -10,12 +10,14 @@ from tests.seeds import seeds
 from tests.unit.streaming.node.kit import (
     EARLIEST,
     LATEST,
+    VCID,
     Consuming,
     P,
     consume,
     is_class,
     one_node,
     produce,
+    until,
 )
 
 from woodpecker.streaming import frames, requests
@@ -489,3 +491,22 @@ async def test_progress_stays_below_a_transaction_while_it_is_read_again(
         assert [told.position.seq for told in live.progress if told.position.seq > commit] == []
         assert len(await live.until(12)) == 12
         await live.close()
+
+
+@on_virtual_time
+async def test_unsubscribing_ends_the_search_for_a_start(monkeypatch) -> None:
+    searches = []
+
+    async def search_for_ever(*_):
+        searches.append(asyncio.current_task())
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("woodpecker.streaming.node.read.consume_stream.begin_of", search_for_ever)
+    async with one_node() as (cluster, member):
+        consuming = await Consuming(cluster, member).open()
+        await consuming.stream.send(frames.Subscribe(consumer=1, vcid=VCID, start=EARLIEST))
+        await until(lambda: searches)
+        await consuming.stream.send(frames.Unsubscribe(consumer=1))
+        await consuming.wait_for(lambda frame: isinstance(frame, frames.ConsumerEnded))
+        assert searches[0].cancelled()
+        await consuming.close()

@@ -256,6 +256,8 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
             position = state.consumer.progress() or state.position
             state.consumer.end(frames.ConsumerEnded(consumer=number, position=position))
             return
+        if state.task is not None:
+            state.task.cancel()
         self._forget(number)
         self._outbox.put(frames.ConsumerEnded(consumer=number, position=state.position))
 
