@@ -7,10 +7,11 @@ import os
 import pty
 import re
 import select
-import subprocess
 import sys
 import time
 from tempfile import NamedTemporaryFile
+
+from tests.processes import running
 
 PATIENCE_S = 100
 DONE = "-- the block has ended --"
@@ -24,9 +25,9 @@ def paste(blocks, env):
     with (
         NamedTemporaryFile("r") as output,
         NamedTemporaryFile() as history,
-        subprocess.Popen(
+        running(
             argv, stdin=inner, stdout=inner, stderr=inner, env=env | {"PYTHON_HISTORY": history.name}
-        ) as process,
+        ),
     ):  # fmt: skip
         # The terminal also shows the code, in colours.
         redirect = f"import sys\nsys.stdout = sys.stderr = open({output.name!r}, 'w', 1)"
@@ -50,7 +51,6 @@ def paste(blocks, env):
                 os.write(terminal, b"\r")
                 wait_for(PROMPTING, count)
         finally:
-            process.kill()
             os.close(terminal)
             os.close(inner)
     return [line for line in printed.splitlines() if line != DONE]
