@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import nullcontext
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.errors import Closed, NotWritten, Unavailable
@@ -22,9 +21,6 @@ from woodpecker.streaming.requests.replicas import ReplicaRef
 CALL_MS = 30_000
 SLOW_MS = 5_000  # requests share the link, so on a slow one a full window would only time out
 FIRST_WIDTH = 8
-# glibc gives each of gRPC's threads its own heap, and after hundreds of replies each has grown to
-# hold a whole window. A long load therefore narrows its window, which halves its rate from a bucket.
-WIDE_GETS, NARROW_WIDTH = 256, 6
 SHUNNED_MS = 10_000
 LONGEST_QUOTA_PAUSE_MS = 10_000  # the quota may be raised meanwhile
 
@@ -58,7 +54,6 @@ class MemberPlace:
         self._running = Counter[str]()  # by address
         self._failed_ms: dict[str, float] = {}
         self._width = FIRST_WIDTH
-        self._gets, self._narrow = 0, asyncio.Semaphore(NARROW_WIDTH)
         self._ended = asyncio.Event()
         self._progress_ms = 0.0
 
@@ -79,9 +74,7 @@ class MemberPlace:
             length=length,
             log=self._log,
         )
-        self._gets += 1
-        async with self._narrow if self._gets > WIDE_GETS else nullcontext():
-            found = await self._ask(request, "loading")
+        found = await self._ask(request, "loading")
         return None if found.is_missing else found.data
 
     async def sizes(self) -> None:
