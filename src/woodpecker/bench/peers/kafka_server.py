@@ -1,6 +1,6 @@
 """A real Apache Kafka (KRaft), from its published jars, for as long as a run lasts.
 
-Needs ``java`` (17 or newer), and ``mvn`` the first time: it fetches the jars into a cache of ours.
+Needs ``java`` (25 or newer), and ``mvn`` the first time: it fetches the jars into a cache of ours.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from woodpecker.base.host.locks import try_lock
 from woodpecker.bench.peers.base import NotHere, find_program
 from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, killed_at_the_end, serving
 
-VERSION = "4.1.2"
+VERSION = "4.4.0"
 ARTIFACTS = ("kafka_2.13", "kafka-tools")
 CLUSTER_ID = "d29vZHBlY2tlcmJlbmNoMA"  # any 16 bytes
 FETCH_TIMEOUT_S, FORMAT_TIMEOUT_S = 600, 60
