@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import random
 from itertools import count
 from typing import Any
@@ -12,7 +11,7 @@ from tests.kit.faults.job import Job
 from tests.kit.faults.recorder import Recorder
 from tests.kit.history.payloads import item_of
 
-from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
+from woodpecker.errors import OutcomeUnknown, OutOfRange, Unavailable, WoodpeckerError
 from woodpecker.log.cursor import Cursor
 from woodpecker.log.handle import Log
 
@@ -139,11 +138,17 @@ class TrimmerRole:
             self._recorder.ok(number, report.trim_point)
 
     async def _look(self, log: Log) -> None:
+        number = self._recorder.call("read")
         self._recorder.began("look", None)
         count = 0
-        with contextlib.suppress(Unavailable):
+        try:
             async for batch in log.read_batches():
                 self._recorder.seen("look", batch.first_seq, [item_of(entry) for entry in batch])
                 count += 1
                 if count == LOOK_BATCHES:
                     break
+        # No cursor holds this read, so another trimmer may overtake it. The checker confirms that.
+        except (Unavailable, OutOfRange) as error:
+            self._recorder.failed(number, error)
+        else:
+            self._recorder.ok(number, count)
