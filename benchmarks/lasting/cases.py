@@ -8,7 +8,7 @@ from woodpecker.bench.lasting.plan import LOADS, Load
 BULK = (
     "mb_s", "followed_mb_s", "archived_mb_s", "cpu_s_per_gb", "written_per_byte",
     "fetched_per_byte", "log_read_per_byte", "peak_memory_mb", "quiet_p50_ms", "quiet_p99_ms",
-    "debt_mb", "slices", "client_cores",
+    "debt_mb", "slices", "client_cores", "warm_up_s",
 )  # fmt: skip
 READS = ("one_partition_mb_s", "one_partition_cpu_s_per_gb", "all_partitions_mb_s", "slices")
 PAUSE = ("mb_s", "followed_mb_s", "behind_mb", "whole_returned_s", "whole_mb_s", "quiet_p99_ms")
@@ -18,7 +18,10 @@ FAILOVER = ("whole_worst_p99_ms", "whole_recovered_s", "whole_p50_ms", "whole_me
 
 @dataclass(frozen=True)
 class Case:
-    """``settings`` are test settings, which the server of every source tree gets."""
+    """``settings`` are test settings, which the server of every source tree gets.
+
+    Kafka first gets the load until its rate no longer rises, for at most ``kafka_warm_up_s``.
+    """
 
     load: Load | Fleet
     seconds: float
@@ -27,6 +30,7 @@ class Case:
     keep_bytes: int | None = None
     read_s: float = 0
     pause_s: float = 0
+    kafka_warm_up_s: float = 0
     settings: str = ""
     shown: tuple[str, ...] = BULK
 
@@ -36,6 +40,8 @@ OWN_LOG, STEADY = replace(ROWS, partitions=1, own_log=True), replace(FLOOD, mb_s
 # A log that is not archived is steady within seconds. The others free space every 30 s, and their
 # last third includes the second time.
 ARCHIVED_S, KEEP_BYTES = 66, 2 * 10**9
+# The shortest warm-up is then 80 s.
+KAFKA_WARM_UP_S = 300
 # The topic keeps enough for a consumer that never returns.
 PAUSED = {"is_on_disk": True, "keep_bytes": 24 * 10**9, "pause_s": 20, "shown": PAUSE}
 CASES = {
@@ -44,7 +50,14 @@ CASES = {
     "shards-bucket": Case(ROWS, ARCHIVED_S, keep_bytes=KEEP_BYTES),
     "own-disk": Case(OWN_LOG, 15, is_on_disk=True),
     "shards-disk": Case(ROWS, ARCHIVED_S, is_on_disk=True, keep_bytes=KEEP_BYTES),
-    "flood-disk": Case(FLOOD, ARCHIVED_S, is_on_disk=True, has_anchor=True, keep_bytes=KEEP_BYTES),
+    "flood-disk": Case(
+        FLOOD,
+        ARCHIVED_S,
+        is_on_disk=True,
+        has_anchor=True,
+        keep_bytes=KEEP_BYTES,
+        kafka_warm_up_s=KAFKA_WARM_UP_S,
+    ),
     "flood-bucket": Case(FLOOD, ARCHIVED_S, keep_bytes=KEEP_BYTES),
     "steady-bucket": Case(STEADY, ARCHIVED_S, keep_bytes=KEEP_BYTES),
     "keep-4": Case(replace(FLOOD, partitions=4), 120, is_on_disk=True, keep_bytes=10**10),

@@ -8,6 +8,7 @@ The systems:
   old         the release, with its own clients for the loads of rows
   new         this tree
   anchor      a plain log for rows, and otherwise a Kafka that does not sync
+  synced      a Kafka that syncs before it acknowledges
   joining     this tree, with a log that has too many slices, so that it joins them, and keeps all
   512mib      this tree, in a cgroup with that much memory
   small-disk  this tree, on a disk of 3 GB, of which the topic keeps 1 GB
@@ -48,7 +49,8 @@ from woodpecker.bench.stopping import run_benchmark
 from woodpecker.bench.target import open_target
 from woodpecker.errors import Unavailable, WoodpeckerError
 
-SYSTEMS = ("old", "new", "anchor", "joining", "512mib", "small-disk")
+SYSTEMS = ("old", "new", "anchor", "synced", "joining", "512mib", "small-disk")
+PEERS = ("anchor", "synced")
 JOINED_BYTES, MEMBER_BYTES, DISK_MB, DISK_KEEP_BYTES = 64_000_000, 512 << 20, 3000, 10**9
 SPARE_S = 240  # for the start and the end of a run
 # The figures of each of these rows get its prefix.
@@ -93,6 +95,7 @@ def chosen(name, given):
         case,
         seconds=seconds,
         pause_s=case.pause_s * seconds / case.seconds,
+        kafka_warm_up_s=case.kafka_warm_up_s * min(1, seconds / case.seconds),
         keep_bytes=case.keep_bytes and int(case.keep_bytes * given.scale),
     )
 
@@ -103,9 +106,9 @@ def systems_of(case, wanted):
         return ["old", "new", "anchor"] if case.has_anchor else ["old", "new"]
     unfit = set() if case.is_on_disk else {"small-disk"}
     if isinstance(case.load, Fleet):
-        unfit |= {"anchor", "joining", "small-disk"}
-    elif case.load.own_log:
-        unfit.add("joining")
+        unfit |= {*PEERS, "joining", "small-disk"}
+    elif case.load.call:
+        unfit |= {"synced", "joining"} if case.load.own_log else {"synced"}
     return [system for system in wanted if system not in unfit]
 
 
@@ -142,9 +145,11 @@ async def measure(case, system, bucket, release, rows):
             slice_bytes=JOINED_BYTES if system == "joining" else None,
             read_s=case.read_s,
             pause_s=case.pause_s,
+            kafka_syncs=system == "synced",
+            kafka_warm_up_s=case.kafka_warm_up_s,
             wrapper=wrapper,
         )
-        is_peer = system == "anchor"
+        is_peer = system in PEERS
         run = measure_peer(target, plan) if is_peer else measure_woodpecker(target, plan, checkout)
         async for row in await stack.enter_async_context(aclosing(run)):
             rows.append(row)
@@ -154,7 +159,7 @@ def run_once(case, system, bucket, release):
     rows, errors, begun_s = [], [], time.monotonic()
     work = within_free_space(Path(gettempdir()), measure(case, system, bucket, release, rows))
     try:
-        run_benchmark(asyncio.wait_for(work, case.seconds + SPARE_S))
+        run_benchmark(asyncio.wait_for(work, case.seconds + case.kafka_warm_up_s + SPARE_S))
     except (WoodpeckerError, OSError) as error:
         errors.append(repr(error))
     # The next run must not pay for the deletions of this one.
@@ -186,8 +191,8 @@ def table(shown, runs):
     """Returns the median and the range of each figure for each system, and the ratios of new."""
     systems = [system for system in SYSTEMS if any(run["system"] == system for run in runs)]
     others = [system for system in systems if system != "new"] if "new" in systems else []
-    # A variant of this tree is measured against it, and it against the release and the anchor.
-    ratios = [("new", one) if one in ("old", "anchor") else (one, "new") for one in others]
+    # A variant of this tree is measured against it, and it against the release and the peers.
+    ratios = [("new", one) if one in ("old", *PEERS) else (one, "new") for one in others]
     lines = [["", *systems, *map("/".join, ratios)]]
     for name in shown:
         values = {system: [] for system in systems}

@@ -29,7 +29,7 @@ from woodpecker.bench.kafka import FORCED, OURS, scratch_directory, woodpecker_s
 from woodpecker.bench.pairs import Measure, Plan, in_turn
 from woodpecker.bench.peers.base import cache_directory, client_library
 from woodpecker.bench.peers.kafka import TIMEOUT_S, make_topic
-from woodpecker.bench.peers.kafka_server import kafka_server
+from woodpecker.bench.peers.kafka_server import ALWAYS_SYNCS, kafka_server
 from woodpecker.bench.report import Row
 from woodpecker.bench.servers import started
 from woodpecker.bench.target import Target, open_target
@@ -38,8 +38,6 @@ PARTITIONS, PRODUCERS, PAYLOAD = 4, 8, bytes(1024)
 PAUSE_S = 0.02
 PUT_MS = 60.0
 DISTANT, BARE_PUT = f"Woodpecker, bucket with PUT {PUT_MS:.0f} ms", "bare PUT"
-# The broker's default also applies to the topics in which Kafka keeps transactions and offsets.
-KAFKA_SETTINGS = "log.flush.interval.messages=1\n"
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +92,7 @@ async def compare(target: Target, plan: Plan, say: Say, *, warm_up_s: float) -> 
         say("starting the servers")
         ours, _ = await stack.enter_async_context(woodpecker_server(directory))
         distant, bare_put = await stack.enter_async_context(_distant_server(directory))
-        peer = kafka_server(directory, cache_directory(), settings=KAFKA_SETTINGS)
+        peer = kafka_server(directory, cache_directory(), settings=ALWAYS_SYNCS)
         kafka, _ = await stack.enter_async_context(peer)
         systems = {
             name: await stack.enter_async_context(_producers(library, address))

@@ -37,6 +37,13 @@ def test_only_the_missing_runs_are_made(flags, missing, tmp_path, monkeypatch):
     assert compare.Comparison(compare.parse()).missing("own-disk") == missing
 
 
+@pytest.mark.parametrize(
+    ("name", "fits"), [("flood-disk", True), ("shards-disk", False), ("ordinary", False)]
+)
+def test_a_kafka_that_syncs_takes_only_records(name, fits):
+    assert compare.systems_of(CASES[name], ["synced"]) == ["synced"] * fits
+
+
 def test_errors_of_clients_fail_a_run_and_a_topic_that_was_not_full_is_noted():
     rows = [Row(name="until", figures={"second": 40 * n, "mb_s": 100}) for n in (1, 2, 3)]
     rows += [Row(name="whole run", figures={"errors": 2}, note="timed out")]

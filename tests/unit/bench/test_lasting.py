@@ -5,6 +5,7 @@ import pytest
 from woodpecker.bench.lasting.samples import (
     Sample,
     failures,
+    is_warm,
     last_third_figures,
     merging_failures,
     returned_s,
@@ -104,3 +105,21 @@ def test_a_paused_consumer_has_returned_once_it_lacks_only_a_second(gained_mb_s,
         for s in range(181)
     ]
     assert returned_s(samples, 50) == expected
+
+
+@pytest.mark.parametrize("unit", ["messages", "commits", "transactions"])
+@pytest.mark.parametrize(
+    ("rates", "expected"),
+    [
+        ([100, 100, 100], False),
+        ([100, 100, 100, 100], True),
+        ([10, 50, 100, 100], False),
+        ([10, 50, 100, 100, 104, 102], True),
+        ([100, 104, 108, 112], False),
+        ([100, 100, 80, 70], True),
+        ([0, 0, 0, 0], False),
+    ],
+)
+def test_a_warm_up_lasts_until_the_rate_no_longer_rises(unit, rates, expected):
+    steps = range(len(rates) + 1)
+    assert is_warm([Sample(at_s=n, counts={unit: sum(rates[:n])}) for n in steps]) == expected

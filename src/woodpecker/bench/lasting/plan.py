@@ -55,6 +55,9 @@ class LastingPlan:
         read_s: the time limit of each read after the load. With 0, nothing is read.
         pause_s: for how long the busy topic's consumer is stopped, after a sixth of the run.
         has_peer: whether Kafka gets the same load, or a plain log if it is one of rows.
+        kafka_syncs: whether that Kafka syncs before it acknowledges.
+        kafka_warm_up_s: for how long at most Kafka gets the load before its run begins. The
+            warm-up ends earlier once its rate no longer rises.
         checkouts: source trees whose servers are measured in turn, instead of this one's. Rows are
             also sent and followed by their clients.
         up_flags: further arguments of ``woodpecker up``.
@@ -70,6 +73,8 @@ class LastingPlan:
     pause_s: float = 0.0
     is_quorum: bool = False
     has_peer: bool = False
+    kafka_syncs: bool = False
+    kafka_warm_up_s: float = 0.0
     checkouts: Sequence[Path] = ()
     up_flags: Sequence[str] = ()
     wrapper: Sequence[str] = ()

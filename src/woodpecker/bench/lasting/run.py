@@ -221,6 +221,7 @@ class _Watch:
         # Each third has whole rows.
         count = min(MOST_ROWS, max(LEAST_ROWS, int(plan.seconds / ROW_S) // 3 * 3))
         steps = max(1, round(plan.seconds / count / SAMPLE_S))
+        warm_up = await self._warm_up() if self._server.warm_up_s else {}
         samples = [await self._sample()]
         tasks = [asyncio.create_task(self._follow_size(min(ROW_S, plan.seconds / count)))]
         if paused := self._followers.get(plan.load) if plan.pause_s else None:
@@ -251,7 +252,17 @@ class _Watch:
             verdict = FAILED + verdict
         errors = "; ".join(filter(None, (one.progress.last_error for one in self._clients)))
         yield Row(name="whole run", figures=whole, note=errors)
-        yield Row(name="last third", figures=judged.last_third_figures(samples), note=verdict)
+        figures = judged.last_third_figures(samples) | warm_up
+        yield Row(name="last third", figures=figures, note=verdict)
+
+    async def _warm_up(self) -> dict[str, float]:
+        """Wait until the rate no longer rises, or the time is over, and restart the run's clock."""
+        samples = [await self._sample()]
+        while len(samples) <= judged.WARM_UP_STEPS and not judged.is_warm(samples):
+            await asyncio.sleep(self._server.warm_up_s / judged.WARM_UP_STEPS)
+            samples.append(await self._sample())
+        self._begun = now()
+        return {"warm_up_s": samples[-1].at_s, "is_warm": judged.is_warm(samples)}
 
     async def _follow_size(self, every_s: float) -> None:
         """Measure the store beside the samples, so that they go on while a bucket is away."""

@@ -18,6 +18,9 @@ MOST_MERGING_GROWTH = 1.25
 # The store and the caches have levelled off this long after a topic has reached its size limit.
 LEVEL_AFTER_S, MOST_SIZE_GROWTH = 300, 1.25
 RETURNED_S = 1.0  # A consumer is back once it lacks only what is written in this time.
+# A warm-up has at most this many steps. It ends once the rate of the last two steps exceeds that of
+# the two before them by no more than this factor.
+WARM_UP_STEPS, MOST_WARM_GAIN = 15, 1.05
 
 # Each figure with its count and its unit. A server that lacks a count has no such figure.
 RATES = {
@@ -120,6 +123,17 @@ def whole_run_figures(samples: Sequence[Sample]) -> dict[str, float]:
         found["reopened_logs"] = last["terms"] - first["terms"]
         found["coordinator_changes"] = len({one.counts.get("epochs") for one in samples}) - 1
     return found
+
+
+def is_warm(samples: Sequence[Sample]) -> bool:
+    """Return whether the rate has stopped rising. ``samples`` are a step of a warm-up apart."""
+    if len(samples) < 5:
+        return False
+    count = next(
+        name for name in ("commits", "transactions", "messages") if name in samples[-1].counts
+    )
+    earlier, later = _rate(samples[-5:-2], count), _rate(samples[-3:], count)
+    return 0 < later <= MOST_WARM_GAIN * earlier
 
 
 def returned_s(samples: Sequence[Sample], resumed_s: float) -> float | None:

@@ -28,7 +28,7 @@ from woodpecker.base.host.machine import (
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.bench.lasting.plan import LastingPlan
 from woodpecker.bench.peers.base import cache_directory
-from woodpecker.bench.peers.kafka_server import kafka_server, retention_settings
+from woodpecker.bench.peers.kafka_server import ALWAYS_SYNCS, kafka_server, retention_settings
 from woodpecker.bench.processes import HOST, TRY_S, free_port, kill, running, serving
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import Unavailable
@@ -66,13 +66,17 @@ BILLED = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Server:
-    """A running server or cluster. ``addresses`` has one for each kind of client."""
+    """A running server or cluster. ``addresses`` has one for each kind of client.
+
+    ``warm_up_s`` is for how long at most it gets a load before it is measured.
+    """
 
     addresses: Mapping[str, str]
     pids: Sequence[int]
     store: Target
     http: Sequence[str] = ()
     checkout: Path | None = None
+    warm_up_s: float = 0.0
 
     def counts(self) -> dict[str, float]:
         """Return the sums over all processes. This blocks. Raises: Unavailable."""
@@ -158,14 +162,19 @@ async def woodpecker(
 @asynccontextmanager
 async def apache_kafka(target: Target, plan: LastingPlan) -> AsyncIterator[Server]:
     """Run a Kafka of one node, in the temporary directory if ``target`` is a bucket."""
-    settings = ""
+    settings = ALWAYS_SYNCS if plan.kafka_syncs else ""
     if plan.keep_bytes is not None:
-        settings = retention_settings(plan.keep_bytes // plan.load.partitions)
+        settings += retention_settings(plan.keep_bytes // plan.load.partitions)
     with TemporaryDirectory(dir=target.directory) as name:
         folder = Path(name)
         async with kafka_server(folder, cache_directory(), settings=settings) as (address, pid):
             store = Target(folder.as_uri(), folder)
-            yield Server(addresses={"kafka": address}, pids=[pid], store=store)
+            yield Server(
+                addresses={"kafka": address},
+                pids=[pid],
+                store=store,
+                warm_up_s=plan.kafka_warm_up_s,
+            )
             # An orderly stop would first sync what is about to be deleted.
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)

@@ -22,6 +22,8 @@ CLUSTER_ID = "d29vZHBlY2tlcmJlbmNoMA"  # any 16 bytes
 FETCH_TIMEOUT_S, FORMAT_TIMEOUT_S = 600, 60
 HEAP = "-Xmx1g"
 MOST_REPLICAS = 3
+# This is flush.messages=1 for all topics, also for those that keep transactions and offsets.
+ALWAYS_SYNCS = "log.flush.interval.messages=1\n"
 POM = """<project>
 <modelVersion>4.0.0</modelVersion>
 <groupId>bench</groupId><artifactId>kafka</artifactId><version>1</version><packaging>pom</packaging>
