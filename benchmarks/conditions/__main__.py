@@ -34,15 +34,18 @@ from woodpecker.streaming.core.bookmarks import bookmark_of
 
 BEFORE = "c41f7e61"  # the last commit without conditional writes
 SOURCE = str(ROOT / "src")
-BURST, LONE_WRITES = 1_000, 9
+BURST, LONE_WRITES, PROCESSES = 1_000, 9, 16
 
 
 class Bench:
-    """Each row yields pairs of a text and whether its target is met."""
+    """Each row yields pairs of a text and whether its target is met.
+
+    It also leaves its numbers in ``figures``, from which ``benchmarks.figures`` takes them.
+    """
 
     def __init__(self, options):
         self.options = options
-        self.verdicts = Counter()
+        self.verdicts, self.figures = Counter(), {}
 
     @asynccontextmanager
     async def _on_a_disk(self, source=SOURCE):
@@ -79,6 +82,8 @@ class Bench:
                     rates.setdefault(name, []).append(rate)
         self.verdicts += ours.verdicts
         own, *others = (sorted(one, key=lambda r: r.per_s)[len(one) // 2] for one in rates.values())
+        for name, rate in zip(("swaps_s", "sends_s", "nats_swaps_s"), (own, *others), strict=False):
+            self.figures[name] = rate.per_s
         yield f"{clients.TASKS} tasks compare and set {options.keys:,} keys: {own}", True
         for name, other, least in zip(list(rates)[1:], others, (0.6, 2), strict=False):
             ratio = own.per_s / other.per_s
@@ -100,6 +105,7 @@ class Bench:
             lone_s = await _median_s(lambda: producer.send(b"v", key="lone"))
             times = [await self._burst(channel, producer) for _ in range(self.options.rounds)]
         took_s = median(times)
+        self.figures |= {"burst_ms": took_s * 1e3, "burst_lone_ms": lone_s * 1e3}
         text = f"{BURST:,} concurrent sends, a tenth of which conflict: {took_s * 1e3:.0f} ms"
         yield f"{text}, {took_s / lone_s:.2f} times a lone write; target 3", took_s <= 3 * lone_s
 
@@ -132,6 +138,7 @@ class Bench:
                 took_s = await _median_s(lambda: replica.transact(producer, ["k"], function))
         self.verdicts["writes"] += runs["function"]
         self.verdicts["false conflicts"] += runs["function"] - LONE_WRITES
+        self.figures |= {"transact_ms": took_s * 1e3, "transact_lone_ms": lone_s * 1e3}
         text = f"{LONE_WRITES} calls of transact: {runs['function']} writes"
         text += f", further requests: {dict(requests) or 'none'}"
         is_met = runs["function"] == LONE_WRITES and not requests
@@ -147,10 +154,14 @@ class Bench:
         verdicts = sum((Counter(one["verdicts"]) for one in found), Counter())
         self.verdicts += verdicts
         times = sorted(time_s * 1e3 for one in found for time_s in one["latencies"])
-        text = (
-            f"{count} processes increment one key, and all calls end: {len(values) / took_s:.0f}/s"
+        per_s, p50_ms, p99_ms = (
+            len(values) / took_s,
+            percentile(times, 0.5),
+            percentile(times, 0.99),
         )
-        text += f", p50 {percentile(times, 0.5):.0f} ms, p99 {percentile(times, 0.99):.0f} ms"
+        self.figures |= {"increments_s": per_s, "p99_ms": p99_ms}
+        text = f"{count} processes increment one key, and all calls end: {per_s:.0f}/s"
+        text += f", p50 {p50_ms:.0f} ms, p99 {p99_ms:.0f} ms"
         text += (
             f", longest {times[-1]:.0f} ms, {verdicts['writes'] / len(values):.1f} attempts each"
         )
@@ -218,15 +229,17 @@ async def _in_processes(count, source, server_pid, load, address, size):
 ROWS = ("swaps", "burst", "transact", "counter", "others")
 
 
-async def measure(options):
-    bench, all_met = Bench(options), True
+async def measure(bench):
+    """Print the rows, and return whether all their targets are met."""
+    os.environ["PATH"] += f"{os.pathsep}{ROOT / '.cache/servers/bin'}"
+    all_met = True
 
     def report(text, is_met):
         nonlocal all_met
         all_met &= is_met
         print("ok    " if is_met else "MISSED", text, flush=True)
 
-    for row in options.rows:
+    for row in bench.options.rows:
         try:
             async for line in getattr(bench, row)():
                 report(*line)
@@ -238,20 +251,19 @@ async def measure(options):
     return all_met
 
 
-def main():
+def parse(words=None):
     parser = argparse.ArgumentParser(prog="python -m benchmarks.conditions", description=__doc__)
     parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS)
     parser.add_argument("--dir", help="a folder on the disk to measure")
     parser.add_argument("--rounds", type=int, default=5, help="of each comparison")
     parser.add_argument("--seconds", type=float, default=4.0, help="of a round of swaps")
     parser.add_argument("--keys", type=int, default=clients.KEYS, help="for swaps")
-    parser.add_argument("--processes", type=int, default=16, help="for counter")
+    parser.add_argument("--processes", type=int, default=PROCESSES, help="for counter")
     parser.add_argument("--increments", type=int, default=200, help="of each of those processes")
     parser.add_argument("--messages", type=int, default=200_000, help="of a round of others")
     parser.add_argument("--before", default=BEFORE, metavar="COMMIT", help="for others")
-    os.environ["PATH"] += f"{os.pathsep}{ROOT / '.cache/servers/bin'}"
-    return int(not asyncio.run(measure(parser.parse_args())))
+    return parser.parse_args(words)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(int(not asyncio.run(measure(Bench(parse())))))

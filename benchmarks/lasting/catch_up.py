@@ -30,9 +30,10 @@ from woodpecker.errors import Unavailable, WoodpeckerError
 # A server has finished its background work once it uses less than this share of a core.
 QUIET_CORES, QUIET_S, MOST_LOOKS = 0.05, 2, 30
 CLIENT_TIMEOUT_S = 1800
+ROWS_MB = 2000
 
 
-def parse():
+def parse(words=None):
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.lasting.catch_up", description=__doc__
     )
@@ -41,11 +42,11 @@ def parse():
     add("--disk", action="store_true", help="use a temporary directory instead of the bucket")
     add("--readers", nargs="+", choices=readers, default=list(readers))
     add("--rounds", type=int, default=1)
-    add("--mb", type=int, default=2000, help="of all rows")
+    add("--mb", type=int, default=ROWS_MB, help="of all rows")
     add("--size", type=int, default=3072, help="of a row, in bytes")
     add("--rows", type=int, default=256, help="in a batch")
     add("--partitions", type=int, default=4)
-    given = parser.parse_args()
+    given = parser.parse_args(words)
     if min(given.rounds, given.mb, given.size, given.rows, given.partitions) < 1:
         parser.error("each number must be at least 1")
     if not given.disk and GO is None:

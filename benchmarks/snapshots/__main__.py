@@ -16,6 +16,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import patch
 
 from benchmarks.lasting.bucket import GO, KEYS, NEEDS_GO, bulk_memory_mb, cheap_bucket
 from benchmarks.snapshots import engines, nodes, rates
@@ -36,20 +37,19 @@ CASES = {
 }
 
 
-async def measure(rig, names):
-    """Print the rows of some cases."""
+async def measure(rig, names, report):
+    """Call ``report`` with each row of some cases, and with the name of the step that found it."""
     up = [*WOODPECKER, "up", "--store", rig.store, "--port", str(port := free_port())]
     spawn, loop = multiprocessing.get_context("spawn"), asyncio.get_running_loop()
     async with serving([*up, "--kafka", "off"], port, rig.folder / "up.log") as server:
         rig = replace(rig, address=f"{HOST}:{port}", server_pid=server.pid)
-        print(*HEAD, sep="\n")
         for step in (step for name in names for step in CASES[name]):
             with ProcessPoolExecutor(1, spawn, end_with_parent) as process:
                 for row in await loop.run_in_executor(process, run_step, step, rig):
-                    print(row.line(), flush=True)
+                    report(row, step.__name__)
 
 
-def main() -> None:
+def parse(words=None):
     parser = argparse.ArgumentParser(prog="python -m benchmarks.snapshots", description=__doc__)
     parser.add_argument("store", choices=STATE_MB)
     parser.add_argument("--case", action="append", choices=CASES, help="by default all")
@@ -57,13 +57,17 @@ def main() -> None:
     parser.add_argument("--tenants", type=int, default=200)
     parser.add_argument("--idle-s", type=float, default=30, help="how long the tenants rest")
     parser.add_argument("--dir", help="for the nodes' files and the disk's store")
-    given = parser.parse_args()
+    given = parser.parse_args(words)
     if given.store == "bucket" and not GO:
         parser.error(NEEDS_GO)
+    return given
+
+
+def run(given, report):
     with ExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory(dir=given.dir))).absolute()
         store = str(folder / "store")
-        os.environ["TMPDIR"] = str(folder)
+        stack.enter_context(patch.dict(os.environ, TMPDIR=str(folder)))
         if given.store == "bucket":
             os.environ.update(KEYS)
             size_mb = 4 * (given.state_mb or STATE_MB["bucket"]) + 64
@@ -72,7 +76,13 @@ def main() -> None:
             store=store, folder=folder, state_mb=given.state_mb or STATE_MB[given.store],
             tenants=given.tenants, idle_s=given.idle_s,
         )  # fmt: skip
-        run_benchmark(measure(rig, given.case or CASES))
+        run_benchmark(measure(rig, given.case or CASES, report))
+
+
+def main() -> None:
+    given = parse()
+    print(*HEAD, sep="\n")
+    run(given, lambda row, _step: print(row.line(), flush=True))
 
 
 if __name__ == "__main__":

@@ -11,10 +11,10 @@ import time
 from itertools import pairwise
 
 import rocksdict
-from benchmarks.snapshots.rig import MB, Meter
+from benchmarks.snapshots.rig import MB, Meter, Row
 
 import woodpecker as wp
-from woodpecker.bench.goals.table import Found, Goal
+from woodpecker.bench.goals.table import Goal
 
 ROW_BYTES, ROWS_AT_ONCE = 1_000, 10_000
 APPENDED, UPDATED = 100, 1_000  # one row in so many
@@ -165,11 +165,12 @@ async def _three_snapshots(rig, kind, *, appends):
             f"{kind.name}, {what} before each: the third uploads", 10 if appends else None, "%"
         )
         ours = f"{sum(new) / MB:,.1f} of {size_bytes / MB:,.0f} MB in {seconds:.1f} s"
-        found = [Found(goal=goal, value=100 * sum(new) / size_bytes, ours=ours), memory]
+        percent = 100 * sum(new) / size_bytes
+        found = [Row(goal=goal, value=percent, ours=ours, figures={"percent": percent}), memory]
         if appends:
             how = "by hard links" if kind.links else "by a copy"
             goal = Goal(f"{kind.name}: applying pauses, {how}", 200 if kind.links else None, " ms")
-            found += [Found(goal=goal, value=1000 * pause_s)]
+            found += [Row(goal=goal, value=1000 * pause_s, figures={"pause_ms": 1000 * pause_s})]
             found += await _restarts(rig, node, name, keys[-1])
         else:
             node.engine.close()
@@ -182,10 +183,10 @@ async def _restarts(rig, node, name, key):
     """Start a node again on its own files, then from its folder, and last without anything."""
     value, found = node.engine.read(key), []
     node.engine.close()
-    for what, target in (
-        ("a node with its own files restarts, and restores nothing", 2),
-        ("one that has only its `folder`", None),
-        ("a new one", None),
+    for figure, what, target in (
+        ("restart_s", "a node with its own files restarts, and restores nothing", 2),
+        ("from_folder_s", "one that has only its `folder`", None),
+        ("new_node_s", "a new one", None),
     ):
         if what == "a new one":
             shutil.rmtree(node.folder)
@@ -195,12 +196,12 @@ async def _restarts(rig, node, name, key):
             wp.streaming.connect(rig.address) as client,
             node.replica(await client.open_channel(name), resume=resume),
         ):
-            goal = Goal(f"{node.kind.name}: {what}", target, " s")
-            found.append(Found(goal=goal, value=meter.seconds()[0]))
+            goal, took_s = Goal(f"{node.kind.name}: {what}", target, " s"), meter.seconds()[0]
+            found.append(Row(goal=goal, value=took_s, figures={figure: took_s}))
         assert node.restores == (0 if target else 1)
         assert node.engine.read(key) == value
         node.engine.close()
-    return [*found, meter.memory(f"{node.kind.name}: a new node")]
+    return [*found, meter.memory(f"{node.kind.name}: a new node", name="new_node_added_mb")]
 
 
 async def sqlite_appends(rig):

@@ -8,11 +8,11 @@ import time
 from array import array
 
 import obstore
-from benchmarks.snapshots.rig import MB, Meter
+from benchmarks.snapshots.rig import MB, Meter, Row
 
 import woodpecker as wp
 from woodpecker.base.runtime.waves import in_pool
-from woodpecker.bench.goals.table import Found, Goal
+from woodpecker.bench.goals.table import Goal
 
 BARE_BYTES, BARE_AT_ONCE = 8 << 20, 16
 PAGE_WORDS = 512
@@ -74,12 +74,13 @@ def _forget_cached(rig, name):
 def _rate(what, rig, seconds, bare_mb_s, requests):
     wall_s, node_s, server_s = seconds
     mb_s, gb = rig.state_mb / wall_s, rig.state_mb / 1000
-    return Found(
+    return Row(
         goal=Goal(what, 0.5),
         value=mb_s / bare_mb_s,
         ours=f"{wall_s:.1f} s, {mb_s:.0f} MB/s (CPU for a GB: node {node_s / gb:.1f} s, "
         f"server {server_s / gb:.1f} s)",
         limit=f"bare {requests}: {bare_mb_s:.0f} MB/s",
+        figures={"mb_s": mb_s, "bare_mb_s": bare_mb_s},
     )
 
 

@@ -22,6 +22,13 @@ MB = 10**6
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Row(Found):
+    """A row whose numbers also have names, by which ``benchmarks.figures`` takes them."""
+
+    figures: dict[str, float]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Rig:
     store: str
     folder: Path
@@ -72,10 +79,11 @@ class Meter:
         now = time.monotonic(), cpu_seconds(), cpu_seconds_of(self._pid)
         return tuple(end - start for start, end in zip(self._began, now, strict=True))
 
-    def memory(self, what, target=200):
+    def memory(self, what, target=200, name="added_mb"):
         """Return the row for this process's peak."""
         goal = Goal(f"{what}, the node's added memory", target, " MB")
-        return Found(goal=goal, value=peak_rss_mb() - self._rss_mb)
+        added_mb = peak_rss_mb() - self._rss_mb
+        return Row(goal=goal, value=added_mb, figures={name: added_mb})
 
 
 def run_step(step, rig):
