@@ -4,7 +4,8 @@ A table consists of parts. Each part is saved at once, so the same command conti
 interruption, and measures only what is missing or has changed its length. A part that fails leaves
 no figure, and makes the exit code 1.
 
-Keep the machine idle. It needs Linux, `make servers`, java, mvn, redis-server and 40 GB of space.
+Keep the machine idle. It needs Linux, `make servers`, `.ci/get-servers nats-server`, java, mvn,
+redis-server and 40 GB of space.
 """
 
 import argparse
@@ -23,7 +24,7 @@ from benchmarks.figures.results import RESULTS, ROOT, Failed
 from benchmarks.figures.tables import BLOCKS, PAGES, TABLES
 from tests.processes import SRC, clean_env, running
 
-# `make figures` puts the clients of Pulsar and Redis here.
+# `make figures` puts the clients of NATS, Pulsar and Redis here.
 PEERS = ROOT / ".cache/peers"
 # A part may first have to fetch jars or to compile a client.
 SPARE_S, CLEAN_UP_S = 900, 60
@@ -144,7 +145,7 @@ def list_parts(missing):
     for name, table in TABLES.items():
         if parts := [part for part in table.parts if part in missing]:
             minutes = sum(PARTS[part].takes_s for part in parts) / 60
-            print(f"{name:10} about {minutes:4.1f} min: {' '.join(parts)}")
+            print(f"{name:11} about {minutes:4.1f} min: {' '.join(parts)}")
     print(f"{sum(PARTS[part].takes_s for part in missing) / 60:.0f} minutes in all")
 
 

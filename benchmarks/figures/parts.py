@@ -13,10 +13,11 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from benchmarks.figures import programs
 from benchmarks.figures.results import Failed
 from benchmarks.lasting import compare
 from benchmarks.lasting.bucket import GO, KEYS, NEEDS_GO, bulk_memory_mb, cheap_bucket
-from benchmarks.lasting.cases import CASES, Case
+from benchmarks.lasting.cases import CASES, KAFKA_WARM_UP_S, Case
 from benchmarks.round_trips import __main__ as round_trips
 from tests.kafka import settings_table
 
@@ -31,6 +32,7 @@ from woodpecker.bench.stopping import run_benchmark
 from woodpecker.bench.target import open_target
 
 ROUNDS = 3
+USUAL_WARM_UP_S = 100  # only for the estimates of --list
 # Four producers of librdkafka at this rate leave Kafka too little of two cores for a fair figure.
 SMALL_LOADS = [load for load in small_requests.LOADS if not load.bystander_target_ms]
 WAITS = {
@@ -53,7 +55,9 @@ class Lasting:
 
     @property
     def takes_s(self):
-        return self.rounds * (self.case.seconds + (15 if self.system == "anchor" else 10))
+        is_peer = self.system in compare.PEERS
+        warm_up_s = min(self.case.kafka_warm_up_s, USUAL_WARM_UP_S)
+        return self.rounds * (self.case.seconds + (15 + warm_up_s if is_peer else 10))
 
     def settings(self, scale):
         keep_bytes = self.case.keep_bytes and int(self.case.keep_bytes * scale)
@@ -63,7 +67,8 @@ class Lasting:
         if GO is None and not self.case.is_on_disk:
             raise Failed(NEEDS_GO)
         os.environ.update(KEYS)
-        case = replace(self.case, **self.settings(scale))
+        warm_up_s = self.case.kafka_warm_up_s * scale
+        case = replace(self.case, **self.settings(scale), kafka_warm_up_s=warm_up_s)
         store = cheap_bucket(memory_mb=int(bulk_memory_mb() * min(scale, 1)))
         with nullcontext() if case.is_on_disk else store as bucket:
             rounds = range(self.rounds if scale >= 1 else 1)
@@ -207,7 +212,7 @@ JAVA_TAKES_S = {"kafka": 135, "pulsar": 80}
 COMPARED = {
     f"{name}/{system}": Lasting(case, system, ROUNDS)
     for name, case in CASES.items()
-    for system in compare.systems_of(case, ("new", "anchor", "joining"))
+    for system in compare.systems_of(case, ("new", *compare.PEERS, "joining"))
 }
 PARTS = {
     **COMPARED,
@@ -223,12 +228,15 @@ PARTS = {
     "waits/3": Burst(partial(waits, 3), 5, 55),
     "producers/all": Burst(producers, 3, 85),
     **{
-        f"{unit}/{system}": Lasting(Case(LOADS[unit], seconds), system)
+        f"{unit}/{system}": Lasting(
+            Case(LOADS[unit], seconds, kafka_warm_up_s=KAFKA_WARM_UP_S), system
+        )
         for unit in ("commits", "transactions")
-        for system, seconds in (("new", 36), ("anchor", 60))
+        for system, seconds in (("new", 36), ("anchor", 60), ("synced", 60))
     },
     "database/reads": Burst(reads, 1, 55),
     "database/restarts": Burst(restarts, 1, 40),
     "database/jobs": Burst(jobs, 2, 42),
     **{f"cost/{name}": Burst(partial(cost, flags), 10, 42) for name, flags in BILLS.items()},
+    **programs.PARTS,
 }

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import woodpecker
 from woodpecker.base.host.machine import interpreter_build
+from woodpecker.bench.peers import kafka_server, pulsar_server
 
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS = Path(__file__).with_name("results.json")
 # All parts of one file agree in these. Their commits may differ, and the page names each.
-SHARED = ("version", "processor", "cores", "python", "build")
+SHARED = ("version", "processor", "cores", "python", "build", "kafka", "pulsar")
 
 
 class Failed(Exception):
@@ -45,6 +46,8 @@ def origin():
         "cores": len(os.sched_getaffinity(0)),
         "python": platform.python_version(),
         "build": interpreter_build(),
+        "kafka": kafka_server.VERSION,
+        "pulsar": pulsar_server.VERSION,
     }
 
 

@@ -1,14 +1,20 @@
 """The rows and columns of each table, by the name in its marker."""
 
-from benchmarks.figures.drawing import Cell, KafkaCell, Origin, Table
+from benchmarks.figures import sections
+from benchmarks.figures.drawing import Cell, Extra, KafkaCell, Origin, Table
 from benchmarks.figures.parts import BILLS, SMALL_LOADS
 from benchmarks.figures.results import ROOT
-from benchmarks.lasting.cases import CASES
+from benchmarks.lasting.cases import CASES, KAFKA_WARM_UP_S
 from tests.kafka import settings_table
 
 PAGES = (ROOT / "docs/reference/performance.md", ROOT / "README.md")
 RATE, LATENCY = "{mb_s} MB/s", "{p50_ms} / {p99_ms} ms"
 BURST = "Each figure comes from a burst of {seconds:g} seconds."
+NOT_SYNCED, SYNCED = "Kafka, not synced", Extra("Kafka, synced")
+WARMED = (
+    "Before each of its runs, Kafka gets the same load until its rate no longer rises, for at most "
+    f"{KAFKA_WARM_UP_S / 60:g} minutes. Where it syncs, all its topics have `flush.messages=1`."
+)
 
 
 def log_row(store, system, part, prefix=""):
@@ -33,7 +39,7 @@ LOG = Table(
 )
 
 
-def bulk_row(name, load, beside="", *, joins=False):
+def bulk_row(name, load, beside=("", ""), *, joins=False):
     ours = f"{name}/new"
     return (
         load,
@@ -43,27 +49,31 @@ def bulk_row(name, load, beside="", *, joins=False):
         Cell(ours, "{cpu_s_per_gb} s"),
         Cell(ours, "{written_per_byte:.1f}"),
         Cell(ours, "{quiet_p50_ms} / {quiet_p99_ms} ms"),
-        beside,
+        *beside,
         Cell(ours, "{length}"),
     )
 
 
 def rows_row(name, load):
     plain = Cell(f"{name}/anchor", RATE) if CASES[name].has_anchor else ""
-    return bulk_row(name, load, plain, joins=not CASES[name].load.own_log)
+    return bulk_row(name, load, (plain, ""), joins=not CASES[name].load.own_log)
 
 
-def records_row(name, beside="", *, joins=False):
+def records_row(name, beside=("", ""), *, joins=False):
     load = CASES[name].load
     offered = f", {load.mb_s:g} MB/s offered" if load.mb_s else ""
     return bulk_row(name, f"Records, {load.partitions:,} partitions{offered}", beside, joins=joins)
 
 
-KAFKA_FLOOD = KafkaCell("flood-disk", "mb_s", " MB/s")
+def kafka_cells(case, figure, unit):
+    return [KafkaCell(case, figure, unit, system) for system in ("anchor", "synced")]
+
+
+KAFKA_FLOOD = kafka_cells("flood-disk", "mb_s", " MB/s")
 BULK = Table(
     (
         "Load", "Store", "Rate", "Rate while joining", "CPU time for a GB", "Times written",
-        "Quiet topic, p50 / p99", "Kafka or a plain log", "Runs",
+        "Quiet topic, p50 / p99", "Kafka or a plain log", SYNCED, "Runs",
     ),
     [
         records_row("flood-bucket", joins=True),
@@ -78,6 +88,7 @@ BULK = Table(
         rows_row("own-bucket-submit", "The same with `submit`"),
         rows_row("own-disk", "Rows, one shard with its own log"),
     ],
+    Cell("flood-disk/synced", WARMED),
 )  # fmt: skip
 
 
@@ -164,17 +175,17 @@ def fleet_row(name, result, event=""):
         f"{fleet.size_bytes:,} bytes a second to {fleet.partitions:,} partitions, and "
         f"{fleet.groups} groups read them.{event}"
     )
-    return (load, Cell(ours, result), Cell(ours, "{cores:.2f}"), "", Cell(ours, "{length}"))
+    return (load, Cell(ours, result), Cell(ours, "{cores:.2f}"), "", "", Cell(ours, "{length}"))
 
 
 def coordination_cells(unit):
     ours = Cell(f"{unit}/new", f"{{{unit}_s}} a second", judged=True)
-    return ours, KafkaCell(unit, f"{unit}_s", " a second")
+    return ours, *kafka_cells(unit, f"{unit}_s", " a second")
 
 
 def coordination_row(unit, load):
-    (ours, kafka), part = coordination_cells(unit), f"{unit}/new"
-    return (load, ours, Cell(part, "{cores:.2f}"), kafka, Cell(part, "{length}"))
+    (ours, *kafka), part = coordination_cells(unit), f"{unit}/new"
+    return (load, ours, Cell(part, "{cores:.2f}"), *kafka, Cell(part, "{length}"))
 
 
 CARRIED = (
@@ -186,7 +197,7 @@ RECOVERED = (
     "The worst p99 is {whole_worst_p99_ms} ms."
 )
 CLIENTS = Table(
-    ("Load", "Woodpecker", "Its cores", "Kafka", "Runs"),
+    ("Load", "Woodpecker", "Its cores", NOT_SYNCED, SYNCED, "Runs"),
     [
         fleet_row("ordinary", CARRIED),
         fleet_row("overload", CARRIED),
@@ -194,6 +205,7 @@ CLIENTS = Table(
         coordination_row("commits", "1,000 groups commit 8 offsets at a time."),
         coordination_row("transactions", "1,000 producers commit a record and offsets at a time."),
     ],
+    Cell("commits/synced", WARMED),
 )
 
 
@@ -247,10 +259,10 @@ COST = Table(
 
 # The README shows only cells that the page has too.
 SERVER = Table(
-    ("Load", "Woodpecker", "Kafka"),
+    ("Load", "Woodpecker", NOT_SYNCED, SYNCED),
     [
-        ("8 kB records, distant bucket", Cell("flood-bucket/new", RATE, judged=True), ""),
-        ("8 kB records, disk", Cell("flood-disk/new", RATE, judged=True), KAFKA_FLOOD),
+        ("8 kB records, distant bucket", Cell("flood-bucket/new", RATE, judged=True), "", ""),
+        ("8 kB records, disk", Cell("flood-disk/new", RATE, judged=True), *KAFKA_FLOOD),
         ("Commits, distant bucket", *coordination_cells("commits")),
         ("Transactions, distant bucket", *coordination_cells("transactions")),
     ],
@@ -260,11 +272,15 @@ TABLES = {
     "log": LOG,
     "bulk": BULK,
     "cores": CORES,
+    "catching-up": sections.CATCHING_UP,
     "small": SMALL,
+    "interfaces": sections.INTERFACES,
     "waits": WAITS,
     "producers": PRODUCERS,
     "clients": CLIENTS,
     "database": DATABASE,
+    "snapshots": sections.SNAPSHOTS,
+    "conditions": sections.CONDITIONS,
     "cost": COST,
 }
 BLOCKS = {**TABLES, "server": SERVER, "origin": Origin()}

@@ -1,20 +1,34 @@
 """The pages show the saved figures, and only sound runs of one version and machine are saved."""
 
 import json
+import re
 from io import StringIO
 
 import pytest
 from benchmarks.figures import __main__ as command
-from benchmarks.figures import parts, results
-from benchmarks.figures.drawing import MARKED, UNSETTLED, Cell, Figure, KafkaCell, redrawn
+from benchmarks.figures import parts, programs, results
+from benchmarks.figures.drawing import (
+    MARKED,
+    MISSING,
+    UNSETTLED,
+    Cell,
+    Extra,
+    Figure,
+    KafkaCell,
+    Section,
+    Table,
+    redrawn,
+)
 from benchmarks.figures.results import RESULTS, Failed
 from benchmarks.figures.tables import BLOCKS, PAGES, SERVER, TABLES
+from benchmarks.interfaces.client import WAYS
+from benchmarks.lasting.bucket import GO, NEEDS_GO
 from rich.console import Console
 from rich.markdown import Markdown
 
 ORIGIN = {
     "version": "1.0.dev0", "commit": "abc", "processor": "P", "cores": 2, "python": "3.11.2",
-    "build": "plain",
+    "build": "plain", "kafka": "4.0.0", "pulsar": "4.0.0",
 }  # fmt: skip
 BILL = {"runs": [{"usd": 500, "p50_ms": 100, "p99_ms": 200}], "notes": []}
 
@@ -68,6 +82,68 @@ def test_a_cell_has_the_median_and_marks_a_rate_that_did_not_settle():
 def test_a_cold_kafka_is_not_shown_to_lose(mb_s, seconds, is_shown):
     saved = {"x/new": part(300), "x/anchor": part(mb_s, seconds=seconds)}
     assert (str(mb_s) in KafkaCell("x", "mb_s", "").text(saved)) == is_shown
+
+
+@pytest.mark.parametrize(
+    ("verdicts", "text"),
+    [((True, True), "400"), ((True, False), "400, and perhaps more once it is warm")],
+)
+def test_a_short_run_of_kafka_counts_as_warm_only_if_each_warm_up_has_settled(verdicts, text):
+    saved = {"x/new": part(300), "x/synced": part(400, 400)}
+    for run, is_warm in zip(saved["x/synced"]["runs"], verdicts, strict=True):
+        run["is_warm"] = is_warm
+    assert KafkaCell("x", "mb_s", "", "synced").text(saved) == text
+
+
+def test_kafka_warms_up_for_every_cell_and_syncs_beside_each_that_does_not():
+    cells = [cell for table in TABLES.values() for row in table.rows for cell in row]
+    kafka = [cell for cell in cells if isinstance(cell, KafkaCell)]
+    assert {cell.part for cell in kafka} == {
+        f"{cell.case}/{system}" for cell in kafka for system in ("anchor", "synced")
+    }
+    assert all(parts.PARTS[cell.part].case.kafka_warm_up_s for cell in kafka)
+
+
+def test_an_extra_column_appears_with_its_first_figure():
+    rows = [(Cell("a", "{mb_s}"), Cell("b", "{mb_s}")), ("", Cell("c", "{mb_s}"))]
+    table = Table(("A", Extra("B")), rows)
+    assert table.text({"a": part(10)}) == "| A |\n|---|\n| 10 |\n| |"
+    assert table.text({"b": part(20)}) == (
+        f"| A | B |\n|---|---|\n| {MISSING} | 20 |\n| | {MISSING} |"
+    )
+
+
+def test_a_section_appears_with_its_first_figure():
+    page = "<!-- figures: new -->\n<!-- end -->\n"
+    blocks = {"new": Section("New", "Prose.", Table(("A",), [(Cell("a", "{mb_s}"),)]))}
+    assert redrawn(page, blocks, {"other": part(10)}) == page
+    assert "\n## New\n\nProse.\n\n| A |\n|---|\n| 10 |\n" in redrawn(page, blocks, {"a": part(10)})
+
+
+def test_the_links_of_the_sections_lead_to_pages():
+    sections = [table for table in TABLES.values() if isinstance(table, Section)]
+    prose = " ".join(one for section in sections for one in section.pieces if isinstance(one, str))
+    links = re.findall(r"\]\(([^)#]+)#?([^)]*)\)", prose)
+    assert links
+    for name, anchor in links:
+        text = PAGES[0].with_name(name).read_text("utf-8").lower()
+        assert not anchor or f"# {anchor.replace('-', ' ')}\n" in text
+
+
+def test_the_shown_interfaces_exist_and_do_the_job_of_their_rows():
+    for job, cases in programs.WAYS.items():
+        for name, shape in cases:
+            way = WAYS[name]
+            assert (way.job, way.is_for_logs, way.fits(shape)) == (job, not shape.partitions, True)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.skipif(not GO, reason=NEEDS_GO)
+@pytest.mark.parametrize("name", [name for name in programs.PARTS if name != "conditions/swaps"])
+def test_another_program_gives_all_the_figures_of_its_table(name, tmp_path):
+    """The part that is left out needs NATS, which no test installs."""
+    assert command.main([name, "--scale=0.03", "--results", str(tmp_path / "trial.json")]) == 0
 
 
 def test_a_peer_that_is_missing_gives_no_figure():
