@@ -1,7 +1,7 @@
 """Upgrades a cluster under Python clients of both versions, and then follows it with a replica.
 
 Both versions write and read one shared channel, which gets the barriers. A replica of the release
-saves and trims another one, until the service adopts its snapshots.
+saves and trims another one, until the service adopts its snapshots. A new one then does the same.
 """
 
 from __future__ import annotations
@@ -136,6 +136,19 @@ class OldReplica:
         left = [one async for one in tally.consume(end="tail")]
         self._run.check(len(left) < len(numbers), "that state has come from a snapshot")
         self._run.check(not await tally.subscriptions(), "a hold has replaced the subscription")
+        await self._check_saving(tally, sorted(numbers))
+
+    async def _check_saving(self, tally, expected):
+        """The new version replaces the adopted snapshots with its own, and trims behind them."""
+        async with tally_program.follow(tally, []) as replica, tally.producer() as producer:
+            for _ in range(2):
+                expected.append(number := len(expected))
+                await replica.wait_for(await producer.send(b"%d" % number, key=str(number)))
+                await replica.snapshot()
+        left = [int(one.payload) async for one in tally.consume(end="tail")]
+        self._run.check(left == expected[-1:], f"a new node trims behind its snapshots: {left}")
+        async with tally_program.follow(tally, numbers := []):
+            self._run.check(sorted(numbers) == expected, "its snapshot has everything", "loss")
 
 
 class State:
