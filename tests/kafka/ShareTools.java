@@ -3,7 +3,7 @@
 import java.util.Map;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.common.TopicPartition;
-import org.apache.kafka.common.utils.Exit;
+import org.apache.kafka.common.utils.internals.Exit;
 
 public class ShareTools extends Tools {
     static final String GROUPS = "consumer.group.ShareGroupCommand";
@@ -16,9 +16,9 @@ public class ShareTools extends Tools {
         });
         run("", "TopicCommand", "--create", "--topic", topic);
         run("a\nb\nc\n", "ConsoleProducer", "--topic", topic);
-        run("", "kafka.admin.ConfigCommand", "--alter", "--entity-type", "groups", "--entity-name", group, "--add-config",
+        run("", "ConfigCommand", "--alter", "--entity-type", "groups", "--entity-name", group, "--add-config",
             "share.auto.offset.reset=by_duration:PT1H");
-        run("", "kafka.admin.ConfigCommand", "--describe", "--entity-type", "groups", "--entity-name", group);
+        run("", "ConfigCommand", "--describe", "--entity-type", "groups", "--entity-name", group);
         run("", "consumer.ConsoleShareConsumer", "--topic", topic, "--group", group, "--max-messages", "3", "--property",
             "print.delivery=true");
         run("", GROUPS, "--list", "--state");

@@ -4,7 +4,7 @@
 import java.io.*;
 import java.lang.reflect.InvocationTargetException;
 import java.util.*;
-import org.apache.kafka.common.utils.Exit;
+import org.apache.kafka.common.utils.internals.Exit;
 
 public class ToolShell {
     // This is an Error, so that the tools do not catch it.

@@ -4,7 +4,7 @@ import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
 import java.io.PrintStream;
 import java.lang.reflect.InvocationTargetException;
-import org.apache.kafka.common.utils.Exit;
+import org.apache.kafka.common.utils.internals.Exit;
 
 public class Tools {
     static final String TOOLS = "org.apache.kafka.tools.";
@@ -23,7 +23,7 @@ public class Tools {
         System.setIn(new ByteArrayInputStream(input.getBytes()));
         System.setOut(new PrintStream(said, true));
         try {
-            Class.forName(tool.startsWith("kafka.") ? tool : TOOLS + tool)
+            Class.forName(TOOLS + tool)
                 .getMethod("main", String[].class).invoke(null, (Object) all);
         } catch (InvocationTargetException error) {
             if (!(error.getCause() instanceof Ended)) throw error;
@@ -56,9 +56,9 @@ public class Tools {
             "--group", group);
         run("", "consumer.group.ConsumerGroupCommand", "--describe", "--group", group, "--state");
         run("", "consumer.group.ConsumerGroupCommand", "--delete", "--group", group);
-        run("", "kafka.admin.ConfigCommand", "--alter", "--entity-type", "topics", "--entity-name", topic, "--add-config",
+        run("", "ConfigCommand", "--alter", "--entity-type", "topics", "--entity-name", topic, "--add-config",
             "retention.ms=3600000");
-        run("", "kafka.admin.ConfigCommand", "--describe", "--entity-type", "topics", "--entity-name", topic);
+        run("", "ConfigCommand", "--describe", "--entity-type", "topics", "--entity-name", topic);
         run("", "TopicCommand", "--delete", "--topic", topic);
         run("", "TopicCommand", "--describe", "--topic", topic);
     }

@@ -21,7 +21,7 @@ CLASSES = {
     "acls": _TOOLS + "AclCommand",
     "client-metrics": _TOOLS + "ClientMetricsCommand",
     "cluster": _TOOLS + "ClusterTool",
-    "configs": "kafka.admin.ConfigCommand",
+    "configs": _TOOLS + "ConfigCommand",
     "delete-records": _TOOLS + "DeleteRecordsCommand",
     "get-offsets": _TOOLS + "GetOffsetShell",
     "leader-election": _TOOLS + "LeaderElectionCommand",
