@@ -81,7 +81,7 @@ class KafkaCell:
         if not {self.part, f"{self.case}/new"} <= saved.keys():
             return MISSING
         kafka, ours = medians(saved[self.part]), medians(saved[f"{self.case}/new"])
-        text = f"{kafka[self.figure]}{self.unit}"
+        text = Cell(self.part, f"{{{self.figure}}}{self.unit}", judged=True).text(saved)
         is_warm = all(run.get("is_warm") for run in saved[self.part]["runs"])
         if is_warm or kafka["seconds"] >= KAFKA_WARM_S:
             return text

@@ -95,6 +95,11 @@ def test_a_short_run_of_kafka_counts_as_warm_only_if_each_warm_up_has_settled(ve
     assert KafkaCell("x", "mb_s", "", "synced").text(saved) == text
 
 
+def test_a_rate_of_kafka_that_did_not_settle_is_marked_too():
+    saved = {"x/new": part(300), "x/anchor": part(200, seconds=150, notes=["it still dropped"])}
+    assert KafkaCell("x", "mb_s", "").text(saved) == f"200 {UNSETTLED}"
+
+
 def test_kafka_warms_up_for_every_cell_and_syncs_beside_each_that_does_not():
     cells = [cell for table in TABLES.values() for row in table.rows for cell in row]
     kafka = [cell for cell in cells if isinstance(cell, KafkaCell)]
