@@ -1,5 +1,6 @@
 """pip replaces a release with this commit, which then runs the README's examples outside the checkout."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from woodpecker import __version__
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 PACKAGE = "woodpecker-wal[grpc,kafka]"
+NEWEST_PYTHON = "python3.15"
 VERSIONS = {
     "e1653240": "0.2.0",
     "e1953cc0": "0.2.0",
@@ -45,14 +47,7 @@ def git_url(revision):
     ],
 )
 def test_the_installed_package(form, release, seaweed, shell):
-    venv = shell.directory / "venv"
-    subprocess.run([sys.executable, "-m", "venv", venv], check=True)
-    shell.env["PATH"] = f"{venv / 'bin'}:{shell.env['PATH']}"
-    del shell.env["PYTHONPATH"]
-
-    def pip(*words):
-        subprocess.run([venv / "bin/python", "-I", "-m", "pip", "-q", *words], check=True)
-
+    pip = new_environment(shell, sys.executable)
     pip("install", "--no-compile", f"{PACKAGE} @ {git_url(release)}")
     assert shell.run("woodpecker --version") == f"woodpecker {VERSIONS[release]}\n"
     assert shell.run(readme.PROGRAM, ("python",)).startswith("0 b'paid'\n")
@@ -62,10 +57,40 @@ def test_the_installed_package(form, release, seaweed, shell):
         pip("wheel", "--no-deps", "--wheel-dir", shell.directory, source)
         (source,) = (wheel.as_uri() for wheel in shell.directory.glob("*.whl"))
     pip("install", "--no-compile", f"{PACKAGE} @ {source}")
-    assert shell.run("woodpecker --version") == f"woodpecker {__version__}\n"
-    assert str(venv) in shell.run("import woodpecker; print(woodpecker.__file__)", ("python",))
+    check_the_readme(shell, pip, seaweed, first_seq=3)
 
-    assert shell.run(readme.PROGRAM, ("python",)) == "3 b'paid'\n4 b'packed'\n5 b'shipped'\n"
+
+def test_the_newest_python_needs_no_compiler(seaweed, shell):
+    python = shutil.which(NEWEST_PYTHON) or shutil.which(ROOT / ".cache/newest-python/bin/python")
+    if python is None:
+        pytest.skip(f"needs {NEWEST_PYTHON}, which `.ci/install release` installs")
+    pip = new_environment(shell, python, PIP_ONLY_BINARY=":all:")
+    pip("install", "--no-compile", f"{PACKAGE} @ {git_url('HEAD')}")
+    check_the_readme(shell, pip, seaweed, first_seq=0)
+
+
+def new_environment(shell, python, **pip_settings):
+    """Let the shell use a new virtual environment instead of the checkout, and return its pip."""
+    venv = shell.directory / "venv"
+    subprocess.run([python, "-m", "venv", venv], check=True)
+    shell.env["PATH"] = f"{venv / 'bin'}:{shell.env['PATH']}"
+    del shell.env["PYTHONPATH"]
+
+    def pip(*words):
+        argv = [venv / "bin/python", "-I", "-m", "pip", "-q", *words]
+        subprocess.run(argv, env=os.environ | pip_settings, check=True)
+
+    return pip
+
+
+def check_the_readme(shell, pip, seaweed, first_seq):
+    assert shell.run("woodpecker --version") == f"woodpecker {__version__}\n"
+    imported = shell.run("import woodpecker; print(woodpecker.__file__)", ("python",))
+    assert imported.startswith(str(shell.directory / "venv"))
+
+    entries = enumerate((b"paid", b"packed", b"shipped"), first_seq)
+    printed = shell.run(readme.PROGRAM, ("python",))
+    assert printed == "".join(f"{seq} {payload}\n" for seq, payload in entries)
     readme.test_the_commands(shell)
 
     pip("install", "--no-compile", "pytest", "confluent-kafka")
