@@ -67,3 +67,40 @@ async def test_only_a_slow_worker_waits_for_more_of_a_batch(partitions, busy_s, 
         began = now()
         assert len(await jobs.take(count)) == min(count, 30)
         assert now() - began == pytest.approx(waits_s, abs=0.005)
+
+
+def let_frames_arrive_in_turn(monkeypatch):
+    """Return a list for the sizes of frames, which arrive one by one, as from a busy leader."""
+    on_jobs, sizes, free_at = Worker.on_jobs, [], 0.0
+
+    def arrive(one, frame, _):
+        nonlocal free_at
+        free_at = max(free_at, now()) + 0.001
+        sizes.append(len(frame.offsets))
+        asyncio.get_running_loop().call_at(free_at, on_jobs, one, frame, 1000 * free_at)
+
+    monkeypatch.setattr(Worker, "on_jobs", arrive)
+    return sizes
+
+
+@pytest.mark.parametrize(("tasks", "count"), [(1, 1), (1, 100), (8, 1)])
+@on_virtual_time
+async def test_a_fast_worker_gets_large_frames_from_many_partitions(monkeypatch, tasks, count):
+    async def work():
+        while batch := await jobs.take(count, timeout_s=1):
+            await jobs.ack(batch)
+
+    sizes = let_frames_arrive_in_turn(monkeypatch)
+    async with a_channel(12_800, partitions=64) as (_, channel), worker(channel) as jobs:
+        await asyncio.gather(*(work() for _ in range(tasks)))
+    assert sum(sizes) == 12_800
+    assert sum(sizes) / len(sizes) > 8
+
+
+@on_virtual_time
+async def test_a_trickle_of_quick_jobs_does_not_widen_the_window():
+    async with a_channel(partitions=4) as (_, channel), worker(channel) as jobs:
+        for number in range(40):
+            job, _ = await asyncio.gather(anext(jobs), fill(channel, 1, number))
+            await jobs.ack(job)
+        assert sum(one.credit for one in jobs._buffer.workers) <= 16

@@ -27,9 +27,11 @@ from woodpecker.streaming.work_frames import Jobs
 
 HOLD_MS = 200.0  # a message that has waited this long is handed back
 WINDOW_MAX = 2_000  # messages, unless ``prefetch`` asks for more
+PARTITION_WINDOW = 100  # or so many for each partition, because a frame costs more than many jobs
 BUFFER_MAX_BYTES = 16 << 20
 YIELD_MS = 5.0  # a program that never waits still lets the event loop run this often
 ANSWER_S = 0.05  # the least that a worker waits for messages that it has only just asked for
+FRAME_MS = 0.25  # about the client's own work for a frame and its acknowledgement
 SUSPECT_POLL_MS = 50.0  # how often a task that a suspect holds up checks whether it still does
 OVERDUE_CHECKS = 5  # during the time of one lock
 PROBE_MS = 10.0  # how long a slow program asks only one partition before it asks them all
@@ -57,9 +59,11 @@ class Prefetcher:
         self._prefetch = prefetch
         self._window = 0  # how many messages to fetch ahead now
         self._wanted = 0  # by the tasks that are waiting
+        self._most_wanted = 0  # by all tasks of the program, as far as they have waited together
         self._batch = 1  # how many the program last asked for at once
         self._message_bytes = 1  # the average in the last frame
-        self._arrived = 0  # messages since the program last waited
+        self._arrived = self._frames = 0  # messages and their frames, since the program last waited
+        self._recent_taken = self._recent_ms = 0.0  # decaying sums, which give the program's speed
         self._busy_since_ms = self._adapted_ms = self._active_ms = self._extended_ms = 0.0
         self._gather_until_ms = 0.0  # until then, a slow program waits for a whole batch
         self._turn = 0  # the partition that a slow program asks next
@@ -98,6 +102,7 @@ class Prefetcher:
         suspects = self._suspects
         self.ack_wait_ms = suspects.ack_wait_ms = frame.ack_wait_ms
         self._arrived += len(messages)
+        self._frames += 1
         if frame.suspects:
             for message in messages:
                 (suspects.waiting if message._offset in frame.suspects else self.ready).append(
@@ -106,7 +111,7 @@ class Prefetcher:
         else:
             self.ready.extend(messages)
         if self._is_held_up:
-            self._window = self._arrived = 0
+            self._window = self._arrived = self._frames = 0
             self._hand_back(len(self.ready))
             self.grant()
         self._message_bytes = frame.size_bytes // len(messages) + 1
@@ -208,6 +213,7 @@ class Prefetcher:
             # This task may have finished the job for which the first in line is waiting.
             self._filled.wake()
         self._wanted += count
+        self._most_wanted = max(self._most_wanted, self._wanted)
         try:
             self.grant()
             for worker in self.workers:
@@ -219,8 +225,12 @@ class Prefetcher:
                     return await self._fill(count, limit)
             return None
         finally:
-            self._wanted -= count
             self._busy_since_ms = self._runtime.monotonic_ms()
+            is_short = self._busy_since_ms - self._adapted_ms < ANSWER_S * 1000
+            if is_short and self._wanted == self._most_wanted:
+                # All tasks have waited for the leader, which says nothing about their speed.
+                self._adapted_ms = self._busy_since_ms
+            self._wanted -= count
             self.yield_at_ms = self._busy_since_ms + YIELD_MS
 
     async def _fill(self, count: int, limit: asyncio.Timeout) -> SharedMessage | None:
@@ -292,21 +302,35 @@ class Prefetcher:
 
     def _adapt(self) -> None:
         """Size the window and the next wait by how fast the program has emptied the buffer."""
-        taken, self._arrived = self._arrived, 0
+        taken, frames, self._arrived, self._frames = self._arrived, self._frames, 0, 0
         if self._prefetch is not None:
             return
         now_ms = self._runtime.monotonic_ms()
-        # While other tasks wait, the program is never wholly busy, so its waits count too.
+        # While other tasks wait, the program is never wholly busy, so their waits count too.
         since_ms = self._adapted_ms if self._wanted else self._busy_since_ms
         busy_ms, self._adapted_ms = max(now_ms - since_ms, 1e-3), now_ms
         if taken:
-            soon_taken = int(taken * self._hold_ms / 4 / busy_ms)
-            self._window = min(soon_taken, max(self._window, 4 * taken), WINDOW_MAX)
+            # Otherwise small frames would make the program look slow, and so stay small.
+            self._resize(taken, max(busy_ms - FRAME_MS * frames, 1e-3))
         # What misses the batch of a slow program is handed back. Without a short wait, it would get
         # only the partition that answers first, for as long as that has any message.
         is_slow = not self._wanted and self._busy_since_ms and busy_ms >= self._hold_ms
         if is_slow and len(self.workers) > 1:
             self._gather_until_ms = now_ms + self._hold_ms / 4
+
+    def _resize(self, taken: int, busy_ms: float) -> None:
+        """Grow the window as in TCP's slow start, up to what the program takes within moments.
+
+        A fast program takes one partition's frame at a time. So its speed is a moving average over
+        a frame of each, and the window may grow until each can send four such frames.
+        """
+        partitions = len(self.workers)
+        kept = 1 - 1 / partitions
+        self._recent_taken = self._recent_taken * kept + taken
+        self._recent_ms = self._recent_ms * kept + busy_ms
+        soon_taken = int(self._recent_taken * self._hold_ms / 4 / self._recent_ms)
+        grown = max(self._window, min(self._window + 4 * taken, 4 * taken * partitions))
+        self._window = min(soon_taken, grown, max(WINDOW_MAX, PARTITION_WINDOW * partitions))
 
     def grant(self) -> None:
         """Give each partition its share of the room in the buffer, or withdraw all credit."""
@@ -360,7 +384,7 @@ class Prefetcher:
         if not ready or now_ms - ready[0]._arrival.at_ms < self._hold_ms:
             return
         if self._prefetch is None or now_ms - self._active_ms >= self.ack_wait_ms:
-            self._window = self._arrived = 0
+            self._window = self._arrived = self._frames = 0
         self._hand_back(len(ready) - self._window)
         if ready and self._lock_age_ms(now_ms) >= self.ack_wait_ms / 20:
             self._extended_ms = now_ms
