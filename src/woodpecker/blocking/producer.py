@@ -69,7 +69,7 @@ class Producer(Shown, Handle):
         try:
             message, submit = item_of(payload, key, properties, type), self._submit
             if isinstance(message, Keyed):
-                size_bytes = len(message.payload) + len(message.key)
+                size_bytes = len(message.payload) + len(message.key) + message.pairs_bytes
             else:
                 size_bytes = len(message) if isinstance(message, bytes) else message.size_bytes
             if unchanged_since is not ... or reads != ():

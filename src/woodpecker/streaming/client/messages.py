@@ -286,14 +286,7 @@ class Message:
         size_bytes = MESSAGE_OVERHEAD_BYTES + len(self.payload)
         if self.key is not None:
             size_bytes += len(self.key)
-        return size_bytes + self._pairs_bytes if self._properties else size_bytes
-
-    @property
-    def _pairs_bytes(self) -> int:
-        size_bytes = 0
-        for name, value in self._properties:  # twice as fast as a generator
-            size_bytes += len(name) + len(value)
-        return size_bytes
+        return size_bytes + _bytes_of(self._properties) if self._properties else size_bytes
 
     def check(self, settings: StreamSettings) -> None:
         """Internal: raise InvalidRequest if the message exceeds a limit."""
@@ -301,8 +294,9 @@ class Message:
             raise self._too_large("payload", len(self.payload), settings.message_max_bytes)
         if self.key and len(self.key) > settings.key_max_bytes:
             raise self._too_large("key", len(self.key), settings.key_max_bytes)
-        if self._properties and self._pairs_bytes > settings.properties_max_bytes:
-            raise self._too_large("properties", self._pairs_bytes, settings.properties_max_bytes)
+        most_bytes = settings.properties_max_bytes
+        if self._properties and (pairs_bytes := _bytes_of(self._properties)) > most_bytes:
+            raise self._too_large("properties", pairs_bytes, most_bytes)
         if self.type is not None and len(self.type) > TYPE_MAX_CHARS:
             text = f"a type of {len(self.type)} characters; at most {TYPE_MAX_CHARS} are allowed"
             raise InvalidRequest(f"{self!r}: {text}")
@@ -330,6 +324,13 @@ class Message:
         return f"Message({len(self.payload)} bytes, key={brief(self.key)}, type={brief(self.type)}{position})"
 
 
+def _bytes_of(pairs: Properties) -> int:
+    size_bytes = 0
+    for name, value in pairs:  # twice as fast as a generator
+        size_bytes += len(name) + len(value)
+    return size_bytes
+
+
 def id_of(message: Message) -> str | None:
     """Return a message's id, or None if it has none."""
     origin: PartitionId | None = getattr(message, "_origin", None)
@@ -354,7 +355,7 @@ def tell_partition(messages: Iterable[Message], index: int, first_number: int) -
 
 
 class Keyed(Struct, gc=False):
-    """A payload with a key that is not empty, and nothing else.
+    """A payload with a key that is not empty, and no type.
 
     That is the usual message. It is made in a tenth of a ``Message``'s time, and the garbage
     collector never looks at it.
@@ -362,8 +363,9 @@ class Keyed(Struct, gc=False):
 
     payload: bytes
     key: bytes
+    pairs: Properties = ()
+    pairs_bytes: int = 0
     type: ClassVar[None] = None
-    pairs: ClassVar[Properties] = ()
 
 
 Item = Message | Keyed | bytes
@@ -377,10 +379,14 @@ def item_of(
     type_: str | None,
 ) -> Item:
     """Combine the arguments of ``send``, and copy those that may change. Raises: InvalidRequest."""
-    if type(payload) is bytes and properties is None and type_ is None:
-        if not key:
+    if type(payload) is bytes and type_ is None:
+        if key:
+            key = key if type(key) is bytes else as_bytes(key, "a key")
+            if properties is None:
+                return Keyed(payload, key)
+            return Keyed(payload, key, pairs := as_properties(properties), _bytes_of(pairs))
+        if properties is None:
             return payload
-        return Keyed(payload, key if type(key) is bytes else as_bytes(key, "a key"))
     if not isinstance(payload, Message):
         return Message(payload, key=key, properties=properties, type=type_)
     if key is not None or properties is not None or type_ is not None:
@@ -402,7 +408,7 @@ def as_items(items: Iterable[Payload | Message]) -> list[Item]:
 def as_message(item: Payload | Item) -> Message:
     """A payload as a message. Raises: InvalidRequest."""
     if isinstance(item, Keyed):
-        return Message(item.payload, key=item.key)
+        return Message(item.payload, key=item.key, properties=item.pairs)
     return item if isinstance(item, Message) else Message(item)
 
 
@@ -410,8 +416,12 @@ def size_of(item: Item, settings: StreamSettings) -> int:
     """What it takes of a batch and of queues. Raises: InvalidRequest: larger than a message may be."""
     if type(item) is Keyed:
         payload_bytes, key_bytes = len(item.payload), len(item.key)
-        if payload_bytes <= settings.message_max_bytes and key_bytes <= settings.key_max_bytes:
-            return MESSAGE_OVERHEAD_BYTES + payload_bytes + key_bytes
+        if (
+            payload_bytes <= settings.message_max_bytes
+            and key_bytes <= settings.key_max_bytes
+            and item.pairs_bytes <= settings.properties_max_bytes
+        ):
+            return MESSAGE_OVERHEAD_BYTES + payload_bytes + key_bytes + item.pairs_bytes
     elif type(item) is bytes and len(item) <= settings.message_max_bytes:
         return MESSAGE_OVERHEAD_BYTES + len(item)
     message = as_message(item)
@@ -476,14 +486,15 @@ def as_properties(properties: PropertyInput | None) -> Properties:
     if not properties:
         return ()
     try:
-        is_mapping = isinstance(properties, (dict, Mapping))  # a dict is recognized much sooner
-        given: Iterable[Any] = properties.items() if is_mapping else properties  # type: ignore[union-attr]  # just checked
-        items = list(islice(given, MOST_PAIRS + 1))
+        items = properties.items() if type(properties) is dict else _first_items(properties)
         if len(items) > MOST_PAIRS:
             raise InvalidRequest(f"more than {MOST_PAIRS} properties: put them into the payload")
-        if not is_mapping and any(isinstance(item, (str, bytes)) for item in items):
-            raise TypeError("a string is not a pair")
-        pairs = {as_bytes(k, "a name"): as_bytes(v, "a property") for k, v in items}
+        # The calls would take half of the time.
+        pairs = {
+            k.encode() if type(k) is str and k.isascii() else as_bytes(k, "a name"):
+            v.encode() if type(v) is str and v.isascii() else as_bytes(v, "a property")
+            for k, v in items
+        }  # fmt: skip
     except (TypeError, ValueError) as error:
         raise InvalidRequest(f"properties must be a mapping or pairs: {error}") from None
     if len(pairs) < len(items):
@@ -494,6 +505,15 @@ def as_properties(properties: PropertyInput | None) -> Properties:
     return tuple(pairs.items())
 
 
+def _first_items(properties: PropertyInput) -> list[Any]:
+    """Return the pairs, up to one more than the limit. Raises: TypeError."""
+    given = properties.items() if isinstance(properties, Mapping) else properties
+    items: list[Any] = list(islice(given, MOST_PAIRS + 1))
+    if any(isinstance(item, (str, bytes)) for item in items):
+        raise TypeError("a string is not a pair")
+    return items
+
+
 def to_columns(items: Sequence[Item]) -> Messages:
     """Messages as they are sent."""
     kinds = set(map(type, items))
@@ -501,7 +521,12 @@ def to_columns(items: Sequence[Item]) -> Messages:
         return Messages(payloads=items)  # type: ignore[arg-type]  # all are bytes
     if kinds == {Keyed}:
         keyed = cast("Sequence[Keyed]", items)
-        return Messages(payloads=[one.payload for one in keyed], keys=[one.key for one in keyed])
+        pairs = [one.pairs for one in keyed]
+        return Messages(
+            payloads=[one.payload for one in keyed],
+            keys=[one.key for one in keyed],
+            properties=pairs if any(pairs) else (),
+        )
     messages = with_fields(items)
     keys = [message.key or b"" for message in messages]
     properties = [message.pairs for message in messages]

@@ -26,14 +26,15 @@ async def producing():
             yield channel, producer
 
 
+@pytest.mark.parametrize("key", [None, b"k"])
 @on_virtual_time
-async def test_properties_of_64_kib():
+async def test_properties_of_64_kib(key):
     async with producing() as (channel, producer):
         whole = {b"a": bytes((32 << 10) - 1), b"b": bytes((32 << 10) - 1)}
-        await producer.send(b"", properties=whole)
+        await producer.send(b"", key=key, properties=whole)
         assert [one.properties async for one in channel.consume(end="tail")] == [whole]
         with pytest.raises(wp.InvalidRequest, match="65537 bytes"):
-            await producer.send(b"", properties={**whole, b"c": b""})
+            await producer.send(b"", key=key, properties={**whole, b"c": b""})
 
 
 @on_virtual_time

@@ -64,7 +64,7 @@ def traits_of(items: Sequence[Item], size_bytes: int) -> Traits:
     """Describe messages that take ``size_bytes`` of the queue."""
     if PLAIN.issuperset(map(type, items)):
         return Traits(Keys.NOT_ALL, size_bytes)
-    if {Keyed}.issuperset(map(type, items)):
+    if all([type(item) is Keyed and not item.pairs for item in items]):  # noqa: C419  a list is faster
         return Traits(Keys.ALL, size_bytes)
     messages = with_fields(items)
     pairs = [len(message.pairs) for message in messages]
