@@ -38,7 +38,7 @@ class Acks:
         self._stored_ranges = ranges  # acknowledged by earlier consumers
         self._reach(done)
         self._places: list[Place] = []  # of the delivered messages, in order
-        self._states = bytearray()  # of each of them
+        self._states = bytearray()  # of each of them, from ``_oldest`` on
         self._oldest = 0  # the index of the first one that waits, or else their number
         self._runs = 0  # the number of runs of acknowledged messages above that one
 
@@ -54,6 +54,7 @@ class Acks:
         """Record the stream's next messages. Return the known ones, which count as acknowledged."""
         if not places:
             return set()
+        self._drop_acked_prefix()
         ranges, start = self._stored_ranges, len(self._places)
         may_be_known = bool(ranges) and self._reached <= ranges[-1][1]
         self._places += places
@@ -77,7 +78,12 @@ class Acks:
 
     def ack(self, key: Key) -> None:
         """Acknowledge one message. A repeat is harmless, and one beyond ``limit`` has no effect."""
-        if (at := self._find_waiting(key)) is not None:
+        places, oldest = self._places, self._oldest
+        # Most programs acknowledge in order.
+        if not self._runs and oldest + 1 < len(places) and places[oldest][:2] == key:
+            self._oldest = oldest + 1
+            self.outstanding -= 1
+        elif (at := self._find_waiting(key)) is not None:
             self._mark_acked(at)
             self._drop_acked_prefix()
 
@@ -100,11 +106,8 @@ class Acks:
         self.limit: Key = position.seq, position.index
 
     def _find_waiting(self, key: Key) -> int | None:
-        places, at = self._places, self._oldest
-        # Most programs acknowledge in order.
-        if at < len(places) and places[at][:2] == key:
-            return at
-        at = bisect_left(places, key, at)
+        places = self._places
+        at = bisect_left(places, key, self._oldest)
         is_there = at < len(places) and places[at][:2] == key
         return at if is_there and self._states[at] == _WAITING else None
 
