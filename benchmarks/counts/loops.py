@@ -6,27 +6,32 @@ loops of queues are left out, because their counts depend on how many jobs each 
 
 from __future__ import annotations
 
+import math
 import sys
 import threading
 from collections import Counter
 from contextlib import contextmanager
+from unittest.mock import patch
 
 from benchmarks.counts.tracing import Function
 from benchmarks.interfaces.cases import WAYS, Run, Server, Shape
 from benchmarks.interfaces.client import Client
 
+from woodpecker.streaming.client.write import producer
+
 MESSAGES, SAMPLES = 5_000, 2
 # For each way: its count for one small message, as last measured.
 MEASURED = {
-    "submit": 503,
-    "ready and submit": 607,
-    "blocking submit": 626,
-    "blocking ready and submit": 656,
+    "submit": 526,
+    "ready and submit": 562,
+    "blocking submit": 647,
+    "blocking ready and submit": 677,
+    "submit with properties": 750,
     "send_many": 300,
     "consume": 109,
     "blocking consume": 117,
-    "subscription": 428,
-    "blocking subscription": 441,
+    "subscription": 373,
+    "blocking subscription": 384,
     "ready and submit to a log": 130,
     "blocking submit to a log": 239,
     "read": 24,
@@ -68,8 +73,13 @@ def counting(server, folder):
                 self.spent[one.name] += one.count / self.count
 
     def count(name):
+        name, _, extras = name.partition(" with ")
         way = WAYS[name]
-        shape = Shape(extras="bare", partitions=0) if way.is_for_logs else Shape()
+        shape = (
+            Shape(extras="bare", partitions=0)
+            if way.is_for_logs
+            else Shape(extras=extras or "keys")
+        )
         return min((client.once(way, shape, MESSAGES) for _ in range(SAMPLES)), key=Counter.total)
 
     address = f"127.0.0.1:{server.native_port}"
@@ -77,6 +87,8 @@ def counting(server, folder):
     # A blocking client starts its thread before the count begins.
     threading.settrace(tracer.on_call)
     try:
-        yield count
+        # Tracing slows a loop down, so the number of its turns would depend on the machine's speed.
+        with patch.object(producer, "TURN_MS", math.inf):
+            yield count
     finally:
         threading.settrace(None)
