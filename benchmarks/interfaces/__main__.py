@@ -6,7 +6,8 @@ target is missed.
 
 With --all, it times every documented way to write and to read, in microseconds for a message. It
 marks those whose CPU time, in client and server together, is more than five times that of the
-cheapest way to do the same job. The exit code is 1 if such a gap has no known reason.
+cheapest way to do the same job. The exit code is 1 if such a gap has no known reason. Ways near that
+bound, the cheapest ones and commands get the median of all rounds, and the others one run.
 """
 
 import argparse

@@ -10,6 +10,7 @@ from benchmarks.interfaces.cases import READ, TASK_SWITCH, TASKS, WRITE, WRITE_E
 import woodpecker as wp
 
 ONE_BY_ONE = "each call waits for its own sync, and has only one partition's messages"
+ACKNOWLEDGED = "each message is also acknowledged, which the cheapest readers never do"
 CONVERTED = "the server converts each message between Kafka's format and its own"
 
 
@@ -66,7 +67,7 @@ def blocking_consume(run, channel):
         return [message.payload for message in channel.consume(end="tail")]
 
 
-@way("subscription", READ, "asyncio")
+@way("subscription", READ, "asyncio", reason=ACKNOWLEDGED)
 async def subscription(run, channel):
     seen = []
     with run.timed():
@@ -79,7 +80,7 @@ async def subscription(run, channel):
     return seen
 
 
-@way("blocking subscription", READ, "blocking")
+@way("blocking subscription", READ, "blocking", reason=ACKNOWLEDGED)
 def blocking_subscription(run, channel):
     seen = []
     with run.timed(), channel.subscribe(uuid4().hex, start="earliest") as messages:

@@ -10,6 +10,8 @@ from benchmarks.interfaces.cases import EACH_PARSED, READ, WORK, WRITE, way
 from benchmarks.interfaces.tables import payloads_of
 from pyarrow import parquet
 
+FLUSHED = "each message is written by its own system call, and only then acknowledged"
+
 
 def command(run, *arguments):
     """Runs and times a command, and returns the file with its output."""
@@ -81,7 +83,7 @@ for _verb in ("read", "consume"):
     _reader(_verb, "parquet", reason="the table is encoded and compressed")
 
 
-@way("woodpecker subscribe", READ, "command")
+@way("woodpecker subscribe", READ, "command", reason=FLUSHED)
 def subscribe(run, *flags):
     output = command(run, "subscribe", run.name, uuid4().hex, "--max", run.count, *flags)
     return output.read_bytes().splitlines()

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from benchmarks.interfaces import matrix, targets
-from benchmarks.interfaces.cases import ASK, Cost
+from benchmarks.interfaces.cases import ASK, Case, Cost
 from benchmarks.interfaces.client import WAYS
 from tests.kit.rig.run import TIED
 from tests.processes import clean_env
@@ -46,12 +46,35 @@ def test_a_command_is_not_the_sibling_that_others_are_held_to():
     assert matrix.report("read", costs) == 0
 
 
+async def test_ways_on_both_sides_of_the_bound_get_the_median_of_all_rounds():
+    runs = {
+        "send_many": [1, 3, 2],
+        "transactions": [2],
+        "submit": [4, 20, 30],
+        "blocking submit": [20, 4, 5],
+        "send in 200 tasks": [50],
+        "woodpecker produce": [0, 7, 6],
+    }
+
+    async def measure(case, count, *_):
+        return Cost(0, runs[case.way].pop(0), 0, count)
+
+    costs = await matrix.medians(measure, [Case(name) for name in runs], 100, 3)
+    assert [cost.cpu for cost in costs.values()] == [2, 2, 20, 5, 50, 6]
+    assert not any(runs.values())
+
+
 @pytest.mark.integration
 def test_some_ways_of_each_job():
     names = {"submit", "send", "HTTP GET", "librdkafka consume", "blocking take", "read"}
     shapes = "180,properties,2", "180,bare,0"
     assert (
-        ways_in(measured("--all", "--ways", f"^({'|'.join(names)})$", "--shapes", *shapes)) == names
+        ways_in(
+            measured(
+                "--all", "--rounds", "1", "--ways", f"^({'|'.join(names)})$", "--shapes", *shapes
+            )
+        )
+        == names
     )
 
 
@@ -59,7 +82,7 @@ def test_some_ways_of_each_job():
 def test_every_way():
     shapes = "180,keys,2", "180,bare,1", "1000,bare,0"
     siblings = {name for name, way in WAYS.items() if way.job != ASK}
-    assert ways_in(measured("--all", "--shapes", *shapes)) == siblings
+    assert ways_in(measured("--all", "--rounds", "1", "--shapes", *shapes)) == siblings
 
 
 @pytest.mark.slow
