@@ -18,11 +18,17 @@ INTENDED = {
         "DescribeConfigs/broker/*/read_only: False, not True",
         "*/min.insync.replicas/config_source: 3, not 5",
         "DescribeConfigs/group/*/configs/consumer.*: {...}, not (missing)",
+        "DescribeConfigs/group/*/configs/share.assignment.interval.ms: {...}, not (missing)",
+        "DescribeConfigs/group/*/configs/share.partition.max.record.locks: {...}, not (missing)",
+        "DescribeConfigs/group/*/configs/share.renew.acknowledge.enable: {...}, not (missing)",
         "DescribeConfigs/group/*/configs/streams.*: {...}, not (missing)",
         "DescribeConfigs/synonyms/*/segment.bytes/synonyms/*",
         "DescribeConfigs/synonyms/*/documentation: *, not None",
     ],
-    "Kafka has this setting from 4.2 on.": ["*/share.delivery.count.limit: (missing), not {...}"],
+    "These settings of Kafka 4.4 would have no effect, so they are refused as unknown.": [
+        "*/configs/errors.deadletterqueue.*: {...}, not (missing)",
+        "*/configs/max.decompressed.message.bytes: {...}, not (missing)",
+    ],
     "The data is in the store, which has no directory or size of its own.": [
         "DescribeLogDirs/*/log_dir: *, not /woodpecker",
         "DescribeLogDirs/*_bytes: *, not -1",
@@ -44,17 +50,18 @@ INTENDED = {
     "A client that knows a later leader should look for it, and not reset its offset.": [
         "OffsetForLeaderEpoch/later/*/error_code: 0, not 75",
     ],
-    "A group's epoch changes only if some member's assignment does.": [
+    "A group's epoch begins at 1, and changes only if some member's assignment does.": [
+        "ConsumerGroupHeartbeat/*/member_epoch: 2, not 1",
+        "ConsumerGroupDescribe/usual/*_epoch: 2, not 1",
         "ConsumerGroupDescribe/empty/*_epoch: *",
         "ShareGroupDescribe/*_epoch: *",
-        "ShareGroupHeartbeat/*/member_epoch: 2, not 1",
+        "ShareGroupHeartbeat/*/member_epoch: 3, not 1",
     ],
     "An acknowledgement needs its lock, also if the message is finished.": [
         "ShareAcknowledge/again/*/error_code: 0, not 121",
     ],
-    "Kafka 4.1 leaves the outcome of a reset out of its response.": [
-        "AlterShareGroupOffsets/running/error_code: 0, not 68",
-        "AlterShareGroupOffsets/usual/responses/s: (missing), not {...}",
+    "A closed session holds no locks, so it names no duration.": [
+        "ShareAcknowledge/usual/acquisition_lock_timeout_ms: 30000, not 0",
     ],
     "A static leader that restarts is told that it is a follower, as before version 9.": [
         "JoinGroup/restarted/leader: *",

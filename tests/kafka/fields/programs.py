@@ -79,8 +79,8 @@ def fetch(talk, topic, offset, index=0, **more):
     return records_api.FetchRequest(max_wait_ms=100, min_bytes=1, topics=topics, **more)
 
 
-def offset_fetch(group, topic=None):
-    topics = topic and [groups.OffsetFetchTopic(name=topic, partition_indexes=[0, 1])]
+def offset_fetch(group, topic_id=None):
+    topics = topic_id and [groups.OffsetFetchTopic(topic_id=topic_id, partition_indexes=[0, 1])]
     return groups.OffsetFetchRequest(
         groups=[groups.OffsetFetchGroup(group_id=group, topics=topics)]
     )
@@ -281,7 +281,7 @@ async def replicas(talk):
 async def classic_groups(talk):
     epoch = (await create(talk, "c", 2)).partitions[0].leader_epoch
     await talk.ask(find_coordinator("classic"), until=is_good)
-    await talk.ask(offset_fetch("classic", "c"), "none", is_good)
+    await talk.ask(offset_fetch("classic", talk.id_of("c")), "none", is_good)
     join = join_request("classic", "c")
     join.member_id = (await talk.ask(join, "first")).member_id
     number = (await talk.ask(join)).generation_id
@@ -298,11 +298,12 @@ async def classic_groups(talk):
     one = groups.CommittedPartition(
         partition_index=0, committed_offset=0, committed_leader_epoch=epoch, committed_metadata="m"
     )
-    committed = [groups.CommittedTopic(name=name, partitions=[one]) for name in ("c", "missing")]
+    ids = talk.id_of("c"), b"an unknown topic"
+    committed = [groups.CommittedTopic(topic_id=topic, partitions=[one]) for topic in ids]
     await talk.ask(
         groups.OffsetCommitRequest(**who, generation_id_or_member_epoch=number, topics=committed)
     )
-    await talk.ask(offset_fetch("classic", "c"))
+    await talk.ask(offset_fetch("classic", talk.id_of("c")))
     await talk.ask(offset_fetch("classic"), "all")
     await talk.ask(describe)
     await talk.ask(groups.ListGroupsRequest(), until=is_good)

@@ -161,6 +161,8 @@ SETTINGS = {
     "remote.storage.enable": Setting(_HARMLESS, Type.BOOLEAN, "false"),
     "remote.log.copy.disable": Setting(_HARMLESS, Type.BOOLEAN, "false"),
     "remote.log.delete.on.disable": Setting(_HARMLESS, Type.BOOLEAN, "false"),
+    "remote.copy.lag.bytes": Setting(_HARMLESS, Type.LONG, "-1", least=-1),
+    "remote.copy.lag.ms": Setting(_HARMLESS, Type.LONG, "0", least=-1),
     "local.retention.bytes": Setting(_HARMLESS, Type.LONG, "-2", least=-2),
     "local.retention.ms": Setting(_HARMLESS, Type.LONG, "-2", least=-2),
     "message.downconversion.enable": Setting(_HARMLESS, Type.BOOLEAN),
