@@ -42,7 +42,7 @@ async def test_harmless_settings_show_defaults_that_can_be_set_again(caplog):
         client = service.connect()
         await client.create("t")
         defaults = await shown(client, TOPIC, "t")
-        assert (len(defaults), defaults["segment.bytes"]) == (33, "1073741824")
+        assert (len(defaults), defaults["segment.bytes"]) == (35, "1073741824")
         assert not any(SETTINGS[name].expected(value) for name, value in defaults.items())
         assert not (await client.create("copy", defaults)).error_code
         assert "not enforced" not in caplog.text
