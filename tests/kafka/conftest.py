@@ -31,6 +31,7 @@ SETTINGS += (
     "group.consumer.min.heartbeat.interval.ms=200\ngroup.consumer.heartbeat.interval.ms=200\n"
 )
 JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")  # for programs that soon end
+GET_JAVA = "to get Java 25 and Maven: micromamba install -c conda-forge openjdk=25 maven"
 QUICK_ARCHIVE = "archive_interval_ms=500,archive_min_age_ms=500"
 PIP_INSTALL = (sys.executable, "-m", "pip", "install", "-q")
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "woodpecker"
@@ -45,7 +46,7 @@ async def real(tmp_path_factory):
         async with server as (address, _):
             yield address
     except NotHere as error:
-        pytest.skip(f"{error}; on Debian: apt install default-jdk-headless maven")
+        pytest.skip(f"{error}; {GET_JAVA}")
 
 
 @pytest_asyncio.fixture(scope="session", loop_scope="session")
@@ -76,11 +77,21 @@ def python_with(version):
         _cached([*PIP_INSTALL, "--no-deps", "--target"], place, f"confluent-kafka=={version}")
         return sys.executable, {"PYTHONPATH": str(place)}
     # PyPI has it for older Pythons only.
-    if not place.exists() and shutil.which("micromamba") is None:
-        pytest.skip("confluent-kafka 1.9 comes from conda-forge: install micromamba")
-    create = ["micromamba", "create", "-y", "-q", "-c", "conda-forge", "-p"]
-    _cached(create, place, "python=3.11", f"python-confluent-kafka={version}")
+    _from_conda(place, "python=3.11", f"python-confluent-kafka={version}")
     return str(place / "bin" / "python"), {}
+
+
+def older_java(version):
+    """The home of a Java for programs that cannot run on the newest one; cached."""
+    place = CACHE / f"openjdk-{version}"
+    _from_conda(place, f"openjdk={version}")
+    return place / "lib" / "jvm"
+
+
+def _from_conda(place, *packages):
+    if not place.exists() and shutil.which("micromamba") is None:
+        pytest.skip(f"{packages[-1]} comes from conda-forge: install micromamba")
+    _cached(["micromamba", "create", "-y", "-q", "-c", "conda-forge", "-p"], place, *packages)
 
 
 def pip_installed(requirement, *options):

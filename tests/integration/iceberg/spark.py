@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import json
-import shutil
 import sys
 import tempfile
 from contextlib import asynccontextmanager
@@ -13,14 +12,14 @@ from pathlib import Path
 from subprocess import PIPE
 
 import pyarrow.parquet
-import pytest
 from tests.docs import pages
 from tests.integration.iceberg.lakes import AWS_ENV, NAME, SQLITE, jars_of
-from tests.kafka.conftest import CACHE, pip_installed
+from tests.kafka.conftest import CACHE, older_java, pip_installed
 from tests.processes import clean_env, running_async
 
 PAGE = "docs/reference/spark.md"
-PYSPARK = "pyspark==4.1.4"
+# Iceberg has no package for a later Spark, and the Hadoop in this one fails on Java 25.
+PYSPARK, JAVA_VERSION = "pyspark==4.1.4", 21
 # By default, Spark also looks for packages in a repository of its own.
 ONLY_MAVEN_CENTRAL = """<ivysettings>
 <settings defaultResolver="central"/>
@@ -65,8 +64,6 @@ class Spark:
 @asynccontextmanager
 async def spark_on(lake, directory):
     """Starts Spark with the catalog of ``lake``. The first run installs it into a cache."""
-    if shutil.which("java") is None:
-        pytest.skip("Spark needs Java 17; on Debian: apt install default-jdk-headless maven")
     directory = directory / "spark"
     directory.mkdir()
     (directory / "ivy.xml").write_text(ONLY_MAVEN_CENTRAL)
@@ -87,6 +84,7 @@ async def spark_on(lake, directory):
     env = clean_env(
         **AWS_ENV,
         **await asyncio.to_thread(pip_installed, PYSPARK),
+        JAVA_HOME=str(await asyncio.to_thread(older_java, JAVA_VERSION)),
         SPARK_CONF_DIR=str(directory),
         SPARK_LOCAL_IP="127.0.0.1",
         PYSPARK_PYTHON=sys.executable,
