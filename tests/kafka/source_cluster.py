@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 from confluent_kafka import KafkaException, admin
-from tests.kafka.conftest import CACHE, JAVA
+from tests.kafka.conftest import CACHE, GET_JAVA, JAVA
 from tests.kafka.test_mirror import TIMEOUT_S, until
 from tests.processes import running
 
@@ -66,7 +66,7 @@ def jars_of(version):
     try:
         return asyncio.run(fetching)
     except NotHere as error:
-        pytest.skip(f"{error}; on Debian: apt install default-jdk-headless maven")
+        pytest.skip(f"{error}; {GET_JAVA}")
 
 
 def listens(address):
