@@ -256,7 +256,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Subscription {{ $labels.subscription }} holds back retention. If it is unused, run: woodpecker subscription delete {{ $labels.topic }} {{ $labels.subscription }}"
+          summary: "Subscription or replica {{ $labels.subscription }} holds back the retention of {{ $labels.topic }}"
       - alert: WoodpeckerReplicaNodeStuck
         expr: max by (job, topic, replica, partition, replica_node) (woodpecker_replica_stuck_seconds) > 300
         for: 2m
