@@ -219,13 +219,14 @@ docs: $(DOCS)
 	@$(BIN)/python tests/docs/build_site.py
 	@echo 'To read it at http://127.0.0.1:8000, run: $(PYTHON) -m http.server -b 127.0.0.1 -d build/site/html'
 
-# The clients of Pulsar and Redis stay outside the environment, so that the tests run as they do in CI.
+# The clients of NATS, Pulsar and Redis stay outside the environment, so that the tests run as they do in CI.
 PEERS := .cache/peers
 
 $(PEERS): | $(DEV)
-	@$(PIP) install --quiet $(PINS) --target $@ pulsar-client 'redis[hiredis]' $(OR_SAY_PIP)
+	@$(PIP) install --quiet $(PINS) --target $@ nats-py pulsar-client 'redis[hiredis]' $(OR_SAY_PIP)
 
 figures: $(DEV) $(PEERS)
+	@.ci/get-servers nats-server
 	@$(BIN)/python -m benchmarks.figures $(ARGS)
 
 manifests: $(DEV)
