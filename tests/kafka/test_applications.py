@@ -11,22 +11,29 @@ from pathlib import Path
 
 import pytest
 from tests.kafka.applications.harness import KEYS, Application, Run, count_messages
-from tests.kafka.conftest import CACHE, QUICK_ARCHIVE, built_by_javac, pip_installed, up_for_kafka
+from tests.kafka.conftest import (
+    CACHE,
+    GET_JAVA,
+    QUICK_ARCHIVE,
+    built_by_javac,
+    pip_installed,
+    up_for_kafka,
+)
 from tests.tiers import first_in_ci
 
 from woodpecker.app.streaming import connect
 from woodpecker.bench.peers.base import NotHere
-from woodpecker.bench.peers.kafka_server import maven_jars
+from woodpecker.bench.peers.kafka_server import VERSION, maven_jars
 
 SOURCES = Path(__file__).with_name("applications")
-LOGGING = "org.slf4j:slf4j-simple:1.7.36"
+LOGGING = "org.slf4j:slf4j-simple:2.0.20"
 
 
 async def in_java(name, *coordinates):
     try:
         jars = await maven_jars(CACHE, coordinates)
     except NotHere as error:
-        pytest.skip(f"{error}; on Debian: apt install default-jdk-headless maven")
+        pytest.skip(f"{error}; {GET_JAVA}")
     sources = SOURCES / f"{name}.java", SOURCES / "Hold.java"
     java, *words = await asyncio.to_thread(built_by_javac, jars, *sources)
     # A killed JVM leaves its temporary files behind, such as the library of RocksDB.
@@ -34,21 +41,22 @@ async def in_java(name, *coordinates):
 
 
 async def streams():
-    argv = await in_java("StreamsApp", LOGGING, "org.apache.kafka:kafka-streams:4.3.1")
+    argv = await in_java("StreamsApp", LOGGING, f"org.apache.kafka:kafka-streams:{VERSION}")
     return Application(argv, counts=True)
 
 
 async def spring():
-    argv = await in_java("SpringApp", "org.springframework.boot:spring-boot-starter-kafka:4.2.0")
+    argv = await in_java("SpringApp", "org.springframework.boot:spring-boot-starter-kafka:4.2.1")
     return Application(argv, counts=False)
 
 
 async def kafka_connect():
-    parts = [f"org.apache.kafka:connect-{part}:4.3.1" for part in ("file", "runtime")]
+    parts = [f"org.apache.kafka:connect-{part}:{VERSION}" for part in ("file", "runtime")]
     return Application(await in_java("ConnectApp", LOGGING, *parts), counts=False, reads_file=True)
 
 
 async def flink():
+    # The connector has no release for a later Flink.
     parts = [f"org.apache.flink:flink-{part}:2.2.1" for part in ("clients", "connector-base")]
     connector = "org.apache.flink:flink-connector-kafka:5.0.0-2.2"
     return Application(await in_java("FlinkApp", LOGGING, *parts, connector), counts=True)
