@@ -131,7 +131,8 @@ test-newest:
 # These tests depend most on the versions of Python and of the libraries. Their long tests are in the
 # deep tier, whose search would also import uvloop's folder.
 NEAR_DEPENDENCIES := $(addprefix tests/,test_smoke.py conformance compatibility/golden) \
-    $(addprefix tests/unit/,arrow cli codec rpc runtime schemas) --tier=deep --ignore=tests/conformance/uvloop
+    $(addprefix tests/unit/,base/runtime cli log/formats log/rpc tables/arrow tables/schemas) \
+    --tier=deep --ignore=tests/conformance/uvloop
 
 # `.ci/install release` installs this interpreter.
 test-newest-short:

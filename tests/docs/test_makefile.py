@@ -57,3 +57,10 @@ def test_the_checks_for_other_platforms_pass(target: str) -> None:
     }
     done = subprocess.run(["make", target, "JOBS=1"], cwd=ROOT, env=env, check=False)
     assert done.returncode == 0
+
+
+def test_the_tests_for_the_newest_dependencies_exist() -> None:
+    done = _make(ROOT, "-s", "--eval=paths: ; @echo $(NEAR_DEPENDENCIES)", "paths")
+    paths = [word for word in done.stdout.split() if word.startswith("tests/")]
+    assert paths, done.stderr
+    assert [path for path in paths if not (ROOT / path).exists()] == []
