@@ -25,7 +25,6 @@ public class ShareTools extends Tools {
         run("", "GroupsCommand", "--list", "--share");
         run("", GROUPS, "--describe", "--group", group);
         run("", GROUPS, "--describe", "--group", group, "--state");
-        // The tool of version 4.1 cannot reset offsets.
         try (var admin = Admin.create(Map.<String, Object>of("bootstrap.servers", address))) {
             admin.alterShareGroupOffsets(group, Map.of(new TopicPartition(topic, 0), 1L)).all().get();
         }

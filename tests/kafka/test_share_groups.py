@@ -32,7 +32,10 @@ SEEN = [
     "Stable with 2 partitions",
     f"implicit: {ALL}",
     "explicit: [m0#1, m1#1, m1#2, m1#3, m1#4, m1#5, m2#1, m3#1, m4#1, m5#1]",
+    f"renewed: {ALL}",
 ]
+# Clients renew their locks from 4.2 on.
+OLDER_CLIENTS = {"4.1.2": SEEN[:-1], "4.2.0": SEEN}
 KAFKA_SETTINGS = """group.share.enable=true
 group.coordinator.rebalance.protocols=classic,consumer,share
 share.coordinator.state.topic.replication.factor=1
@@ -61,10 +64,10 @@ async def test_kafka_gives_java_the_same(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["4.2.0", "4.4.0"])
-async def test_newer_java_renews_its_locks(ours, version):
+@pytest.mark.parametrize(("version", "seen"), OLDER_CLIENTS.items(), ids=OLDER_CLIENTS)
+async def test_older_java(ours, version, seen):
     argv = [*await java("Shares", version=version), ours, f"shares-{version}"]
-    assert await asyncio.to_thread(lines_of, argv) == [*SEEN, f"renewed: {ALL}"]
+    assert await asyncio.to_thread(lines_of, argv) == seen
 
 
 @pytest.mark.slow
@@ -74,7 +77,7 @@ async def test_kafkas_tools(ours):
     assert [line for line in lines if line.startswith("Delivery")] == [
         f"Delivery:1 {value}" for value in "abc"
     ]
-    assert {"jobs-group Empty", "jobs-group Share share", "jobs-group jobs 0 3"} <= set(lines)
+    assert {"jobs-group Empty", "jobs-group Share share", "jobs-group jobs 0 3 0"} <= set(lines)
     assert {"b", "c", "jobs Successful"} <= set(lines)
     # The last listing also shows the groups of other tests on this server.
     listing = max(at for at, line in enumerate(lines) if line.endswith("--list"))
@@ -139,7 +142,7 @@ async def test_java_follows_leaders_that_are_killed(tmp_path):
         )
         resource = ConfigResource(ResourceType.GROUP, "g", incremental_configs=[earliest])
         await asyncio.to_thread(admin.incremental_alter_configs([resource])[resource].result)
-        for version in (None, "4.4.0"):
+        for version in ("4.1.2", None):
             argv = [*await java("ShareWorker", version=version), everywhere, "orders", "g"]
             workers.append(await stack.enter_async_context(running_async(argv)))
             stack.push_async_callback(cancel_and_wait, asyncio.create_task(listen(workers[-1])))
