@@ -17,7 +17,7 @@ from pathlib import Path
 import polars as pl
 import pytest
 from pyiceberg.catalog import load_catalog
-from tests.kafka.conftest import CACHE, built_by_javac
+from tests.kafka.conftest import CACHE, GET_JAVA, built_by_javac
 
 from woodpecker.bench.peers.base import NotHere
 from woodpecker.bench.peers.kafka_server import maven_jars
@@ -26,7 +26,7 @@ from woodpecker.testing.servers.seaweed import SeaweedServer
 
 NAME = "lake"
 ICEBERG = "1.12.0"
-SQLITE = "org.xerial:sqlite-jdbc:3.54.1.0"
+SQLITE = "org.xerial:sqlite-jdbc:3.55.0.0"
 REGION = "us-east-1"
 # Without keys and a region, the AWS SDKs would ask a cloud's metadata service for them.
 AWS_ENV = {
@@ -101,7 +101,7 @@ async def jars_of(*coordinates):
     try:
         return await maven_jars(CACHE, coordinates)
     except NotHere as error:
-        pytest.skip(f"{error}; on Debian: apt install default-jdk-headless maven")
+        pytest.skip(f"{error}; {GET_JAVA}")
 
 
 @asynccontextmanager
@@ -122,8 +122,8 @@ async def rest_lake(seaweed, directory):
     """Apache Iceberg's reference REST catalog, which keeps its state in a SQL catalog."""
     jars = await jars_of(
         SQLITE,
-        "org.eclipse.jetty.ee10:jetty-ee10-servlet:12.1.15",
-        "org.apache.hadoop:hadoop-client-api:3.4.2",
+        "org.eclipse.jetty.ee10:jetty-ee10-servlet:12.1.16",
+        "org.apache.hadoop:hadoop-client-api:3.5.0",
         *(f"org.apache.iceberg:iceberg-{part}:{ICEBERG}" for part in ("aws-bundle", "aws", "core")),
     )
     await asyncio.to_thread(_add_servlet, jars)
