@@ -1,6 +1,6 @@
 """A standalone Apache Pulsar with one bookie, from its published jars, for as long as a run lasts.
 
-It needs ``java`` (17 or newer), and ``mvn`` the first time, which fetches the jars into our cache.
+It needs ``java`` (25 or newer), and ``mvn`` the first time, which fetches the jars into our cache.
 """
 
 from __future__ import annotations
