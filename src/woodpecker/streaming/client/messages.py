@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
 from reprlib import repr as brief
@@ -146,7 +147,7 @@ class Message:
         if not isinstance(payload, _BYTES_LIKE):
             raise InvalidRequest(f"a payload must be bytes-like, not {payload.__class__.__name__}")
         self.payload = payload if isinstance(payload, bytes) else bytes(payload)
-        self.key = None if not key else as_bytes(key, "a key")
+        self.key = None if key is None else as_bytes(key, "a key") or None
         self.type = as_type(type)
         self._properties = as_properties(properties)
         self.is_ephemeral = False
@@ -380,8 +381,7 @@ def item_of(
 ) -> Item:
     """Combine the arguments of ``send``, and copy those that may change. Raises: InvalidRequest."""
     if type(payload) is bytes and type_ is None:
-        if key:
-            key = key if type(key) is bytes else as_bytes(key, "a key")
+        if key is not None and (key := key if type(key) is bytes else as_bytes(key, "a key")):
             if properties is None:
                 return Keyed(payload, key)
             return Keyed(payload, key, pairs := as_properties(properties), _bytes_of(pairs))
@@ -483,7 +483,7 @@ def as_where(where: Where) -> Where:
 
 def as_properties(properties: PropertyInput | None) -> Properties:
     """Properties as pairs of bytes. Raises: InvalidRequest: no pairs, a name twice, a reserved name."""
-    if not properties:
+    if properties is None:
         return ()
     try:
         items = properties.items() if type(properties) is dict else _first_items(properties)
@@ -491,18 +491,23 @@ def as_properties(properties: PropertyInput | None) -> Properties:
             raise InvalidRequest(f"more than {MOST_PAIRS} properties: put them into the payload")
         # The calls would take half of the time.
         pairs = {
-            k.encode() if type(k) is str and k.isascii() else as_bytes(k, "a name"):
-            v.encode() if type(v) is str and v.isascii() else as_bytes(v, "a property")
+            k.encode() if type(k) is str and k.isascii() else as_bytes(k, "a property's name"):
+            v.encode() if type(v) is str and v.isascii() else _as_value(k, v)
             for k, v in items
         }  # fmt: skip
     except (TypeError, ValueError) as error:
         raise InvalidRequest(f"properties must be a mapping or pairs: {error}") from None
     if len(pairs) < len(items):
-        raise InvalidRequest("a property appears twice: give each name once")
+        ((name, _),) = Counter(as_bytes(k, "a name") for k, _ in items).most_common(1)
+        raise InvalidRequest(f"the property {brief(name)} appears twice: give each name once")
     for name in pairs:
         if name and not name[0]:
             raise InvalidRequest("names of properties that begin with a zero byte are reserved")
     return tuple(pairs.items())
+
+
+def _as_value(name: object, value: object) -> bytes:
+    return value if type(value) is bytes else as_bytes(value, f"the property {brief(name)}")
 
 
 def _first_items(properties: PropertyInput) -> list[Any]:

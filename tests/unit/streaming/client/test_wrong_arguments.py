@@ -9,6 +9,7 @@ import pytest
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.client.messages import as_message, item_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.transport.memory import MemoryNetwork
@@ -82,3 +83,27 @@ async def test_a_server_that_answers_is_not_said_to_be_missing(monkeypatch):
         monkeypatch.setattr(type(client._env.dialer.endpoint("nowhere")), "call", refuse)
         with pytest.raises(Unavailable, match=r"the issuer is unreachable$"):
             await client.list_channels()
+
+
+@pytest.mark.parametrize("payload", [b"", bytearray()])
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"key": 0}, "a key must be bytes or str, not 0"),
+        ({"key": False, "properties": {"a": "b"}}, "a key must be bytes or str, not False"),
+        ({"key": (), "type": "t"}, "a key must be bytes or str"),
+        ({"key": "k", "properties": 0}, "properties must be a mapping or pairs"),
+        ({"properties": {1: "a"}}, "a property's name must be bytes or str, not 1"),
+        ({"properties": {"a": "", "b": None}}, "the property 'b' must be bytes or str, not None"),
+        ({"properties": {"a": "", "b": "", b"b": ""}}, "the property b'b' appears twice"),
+    ],
+)
+def test_a_part_of_a_message_is_not_dropped_because_it_is_false(payload, options, text):
+    with pytest.raises(InvalidRequest, match=text):
+        item_of(payload, options.get("key"), options.get("properties"), options.get("type"))
+
+
+@pytest.mark.parametrize("key", [b"", "", bytearray()])
+@pytest.mark.parametrize("properties", [None, {}, [], {"a": "b"}])
+def test_an_empty_key_is_no_key(key, properties):
+    assert as_message(item_of(b"paid", key, properties, None)).key is None
