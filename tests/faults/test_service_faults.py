@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 from tests.faults.kit import play
+from tests.kafka.conftest import GET_JAVA
 from tests.kit.faults.service_runs import STRIKES
 from tests.tiers import first_in_ci, size
 
@@ -41,7 +42,7 @@ def test_kills_with_workers_in_python_and_java(tmp_path, flags):
     try:
         jars = asyncio.run(kafka_jars(cache_directory()))
     except NotHere as error:
-        pytest.skip(f"{error}; on Debian: apt install default-jdk-headless maven")
+        pytest.skip(f"{error}; {GET_JAVA}")
     sizes = size("--seconds 15 --workers 3", full="")
     counts = play(f"queues {sizes} --kafka-jars {jars} {flags}", tmp_path).counts
     assert counts["members killed"] >= size(1, full=3)

@@ -28,7 +28,8 @@ LIBRDKAFKA = {"fetch.wait.max.ms": 500, "debug": "broker"}
 def java_command():
     from tests.kafka.conftest import built_by_javac
 
-    wanted = [f"org.apache.kafka:kafka-clients:{VERSION}", "org.slf4j:slf4j-simple:1.7.36"]
+    # Maven takes the logging API of the first package that needs one.
+    wanted = ["org.slf4j:slf4j-simple:2.0.20", f"org.apache.kafka:kafka-clients:{VERSION}"]
     jars = asyncio.run(maven_jars(cache_directory() / f"logging-kafka-{VERSION}", wanted))
     java, *rest = built_by_javac(jars, Path(__file__).with_name("DefaultClients.java"))
     logging = ["showDateTime=true", "dateTimeFormat=HH:mm:ss.SSS"]

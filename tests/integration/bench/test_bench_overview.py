@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
-from tests.kafka.conftest import pip_installed
+from tests.kafka.conftest import GET_JAVA, pip_installed
 from tests.processes import COMMAND, clean_env, output_of
 from typer.testing import CliRunner
 
@@ -91,7 +91,7 @@ def test_a_server_of_the_users_choice_is_refused():
 async def test_it_starts_kafka_pulsar_and_minio_and_measures_all(tmp_path):
     require_program("minio")
     if shutil.which("mvn") is None:
-        pytest.skip("needs mvn and java: apt install maven")
+        pytest.skip(f"needs mvn and java; {GET_JAVA}")
     env = clean_env()
     env["PYTHONPATH"] += os.pathsep + pip_installed("pulsar-client==3.13.0")["PYTHONPATH"]
     argv = [*COMMAND, "bench", "overview", "--store", str(tmp_path), *TINY]
