@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -45,6 +45,28 @@ def needless_tombstones(place: SnapshotPosition, point: ReadPoint) -> tuple[int,
         return place.tombstones_end
     ends = point.tombstones_end or NOWHERE, point.clean_end or NOWHERE
     return max((end.seq, end.index) for end in ends)
+
+
+class Awaited:
+    """The points that a caller waits for, which it may lower meanwhile.
+
+    A replica moves one partition at a time, so a look at all after each move would be quadratic.
+    """
+
+    def __init__(self, points: Mapping[int, Position]) -> None:
+        self._points = points
+        self._behind: list[int] = []
+        self._asked: tuple[OrderedReader, int] | None = None  # with its number of partitions
+
+    def is_reached_by(self, reader: OrderedReader) -> bool:
+        """Whether all below them is applied. Each partition that lags is asked for its progress."""
+        points, behind = self._points, self._behind
+        while behind and reader.has_reached(behind[-1], points[behind[-1]]):
+            behind.pop()
+        if not behind or self._asked != (reader, len(reader.positions)):
+            self._asked = reader, len(reader.positions)
+            self._behind = [at for at, point in points.items() if not reader.has_reached(at, point)]
+        return not self._behind
 
 
 class ReplicaProgress:

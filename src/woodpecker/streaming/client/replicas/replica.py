@@ -24,7 +24,7 @@ from woodpecker.streaming.client.read.catching_up import may_be_cut_off
 from woodpecker.streaming.client.replicas.message_list import MessageList, describe_list
 from woodpecker.streaming.client.replicas.options import ReplicaOptions
 from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader
-from woodpecker.streaming.client.replicas.progress import Places, ReplicaProgress
+from woodpecker.streaming.client.replicas.progress import Awaited, Places, ReplicaProgress
 from woodpecker.streaming.client.replicas.reports import Reporter, node_name
 from woodpecker.streaming.client.replicas.saving import BUSY_STATE_S, Saver
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
@@ -329,11 +329,11 @@ class ChannelReplica(BaseReplica):
     async def _reach(self, points: dict[int, Position], method: str) -> None:
         """Wait until all below the points is applied, also if a snapshot is loaded meanwhile."""
         confirmed: set[tuple[OrderedReader, int]] = set()
+        awaited = Awaited(points)
         while not self._is_at_end:
             self._check()
             reader = self._progress.reader
-            # Every partition that is behind is asked for its progress.
-            if reader is not None and all([reader.has_reached(*pair) for pair in points.items()]):  # noqa: C419  asks all
+            if reader is not None and awaited.is_reached_by(reader):
                 doubted = {
                     (reader, number)
                     for number, point in points.items()
