@@ -1,6 +1,7 @@
 """Every way with several shapes of messages, each beside its fastest sibling."""
 
 import re
+from math import inf
 from statistics import median
 
 from benchmarks.interfaces.cases import (
@@ -22,6 +23,8 @@ MOST_TIMES = 5
 MARGIN = 1.5
 LIMIT_S = 1.0
 MESSAGES, BYTES, LONE_MESSAGES = 64_000, 64 << 20, 512
+# A native client takes a millisecond or more to start a partition, which is no cost of a message.
+PARTITION_MESSAGES = 1_000
 # Each of the other shapes of a channel, and of a log, differs from the first in one respect.
 SHAPES = (
     Shape(),
@@ -57,7 +60,8 @@ async def survey(options):
             continue
         async with measuring(SOURCE, options.dir) as measure:
             for job in (WRITE, WRITE_EACH, READ, WORK):
-                most = LONE_MESSAGES if job == WRITE_EACH else min(MESSAGES, BYTES // shape.size)
+                most = max(MESSAGES, PARTITION_MESSAGES * shape.partitions)
+                most = LONE_MESSAGES if job == WRITE_EACH else min(most, BYTES // shape.size)
                 cases = [Case(name, shape) for name in names if WAYS[name].job == job]
                 if cases:
                     count = int(most * options.scale)
@@ -72,7 +76,9 @@ async def medians(measure, cases, count, rounds):
     runs = {case.way: [] for case in cases}
     for number in range(rounds):
         for case in cases:
-            runs[case.way].append(await measure(case, count, LIMIT_S, False))
+            # With fewer messages than its siblings, a way's start would look like a gap.
+            limit_s = LIMIT_S if WAYS[case.way].reason else inf
+            runs[case.way].append(await measure(case, count, limit_s, False))
         if not number:
             least = cheapest({name: first for name, (first,) in runs.items()})
             cases = [case for case in cases if is_doubtful(case.way, runs[case.way][0].cpu / least)]
