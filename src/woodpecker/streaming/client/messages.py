@@ -483,7 +483,7 @@ def as_where(where: Where) -> Where:
 
 def as_properties(properties: PropertyInput | None) -> Properties:
     """Properties as pairs of bytes. Raises: InvalidRequest: no pairs, a name twice, a reserved name."""
-    if properties is None:
+    if properties is None or (not properties and isinstance(properties, (tuple, list, dict))):
         return ()
     try:
         items = properties.items() if type(properties) is dict else _first_items(properties)
