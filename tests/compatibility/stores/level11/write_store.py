@@ -79,7 +79,9 @@ class State:
     def follow(self, accounts, name, **options):
         kind, number = REPLICAS[name]
         channel = accounts if number is None else accounts.partition(number)
-        return channel.replica(self.apply, name=name, trim=True, **getattr(self, kind)(), **options)
+        # The stored snapshots are old, so a replica would otherwise replace them as it starts.
+        options |= {"snapshot_every_s": None, **getattr(self, kind)()}
+        return channel.replica(self.apply, name=name, trim=True, **options)
 
 
 async def send_to_both(accounts, word):
