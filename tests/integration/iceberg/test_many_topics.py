@@ -70,7 +70,7 @@ async def test_the_command_copies_the_other_topics_beside_a_broken_one(tmp_path,
             checked = await asyncio.to_thread(cli, "iceberg", "status", "eu.*", "--check", *more)
             assert (checked.exit_code, "'eu.secret'" in checked.stderr) == (code, bool(code))
 
-        await (await fill(client, "eu.orders", [b"{}"])).trim("latest")
+        await (await fill(client, "eu.orders", [b"{}"])).trim("latest", force=True)
         await fill(client, "eu.users", [b"{}"])
         for allow in ([], ["--allow=trim:eu.users", "--allow=restore"]):
             done = await run(*words, *allow)
