@@ -145,9 +145,10 @@ class Bank:
 
     def __init__(self):
         self.balances, self.applied, self.values = Counter(), Counter(), {}
-        self.loads = 0
+        self.messages = self.loads = 0
 
     def apply(self, messages):
+        self.messages += len(messages)
         for message in messages:
             number, changes = json.loads(message.payload)
             self.applied[number] += len(changes)
@@ -159,9 +160,10 @@ class Bank:
         assert self.balances.total() == 0
 
     def save(self, file):
-        file.write(json.dumps([self.balances, [*self.applied.items()], self.values]).encode())
+        state = [self.balances, [*self.applied.items()], self.values, self.messages]
+        file.write(json.dumps(state).encode())
 
     def load(self, file):
-        balances, applied, self.values = json.load(file)
+        balances, applied, self.values, self.messages = json.load(file)
         self.balances, self.applied = Counter(balances), Counter(dict(applied))
         self.loads += 1
