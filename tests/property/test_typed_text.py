@@ -27,7 +27,7 @@ from woodpecker.log.storage.url import parse_store_url
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.values import Position
 
-quick = settings(max_examples=150, derandomize=True, deadline=None)
+quick = settings(max_examples=150)
 # What the parsers look for, so that drawn texts come near to what they take.
 pieces = st.sampled_from(
     ["-", "1", "09", "9" * 19, ".", ":", "T", "Z", "+01:00", "2026-12-18", "10:00", "h", "m", "ms", "w", "tick:", "@",

@@ -49,7 +49,7 @@ def test_in_the_unit_of_the_setting(name: str, text: str, value: int | None) -> 
     assert whole_number(name, text) == value
 
 
-@settings(max_examples=100, derandomize=True)
+@settings(max_examples=100)
 @given(
     st.sampled_from(["x_s", "x_ms", "x_bytes", "x"]), st.text("0129.-_smhdwkKMGTiB ", max_size=24)
 )

@@ -38,10 +38,11 @@ def test_names_are_read_from_any_of_them(encode, end) -> None:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("encode", ENCODINGS.values(), ids=ENCODINGS)
-@settings(max_examples=40, derandomize=True)
+@settings(max_examples=40)
 @given(text=st.text(max_size=40), sizes=st.lists(st.integers(1, 9), min_size=1, max_size=8))
 def test_pieces_of_any_size_give_the_same_bytes(encode, text: str, sizes: list[int]) -> None:
-    text = "{" + text  # without a mark only what begins with ASCII is told apart
+    # Without a mark, the first character must be ASCII, and a NUL after it would mean UTF-16.
+    text = "{ " + text
     data, utf8, found = encode(text), Utf8(), b""
     while data:
         size = sizes[len(found) % len(sizes)]

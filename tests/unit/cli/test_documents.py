@@ -48,7 +48,7 @@ def test_every_form_gives_the_same_documents(form: str, encode, end: str, size: 
 
 
 @pytest.mark.deep
-@settings(max_examples=60, derandomize=True)
+@settings(max_examples=60)
 @given(
     st.lists(
         st.dictionaries(st.text(max_size=4), st.text(max_size=6) | st.lists(st.text(max_size=3))),
