@@ -3,13 +3,25 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 from tests.combinations.day.clients.base import Login, Refused
 from tests.combinations.day.clients.cli import CliClient
 from tests.combinations.day.services import Standalone
 from tests.combinations.day.stores import Location
+from tests.docs import pages
 from tests.kit.servers.certificates import make_certificates
+
+
+def check_fields(command, answer):
+    """Compare an answer with the manual's row, which names an answer's own fields and its lists'."""
+    page = (pages.ROOT / "docs/reference/mirror-checks.md").read_text()
+    (row,) = re.findall(rf"^\| `{command}` \|(.*)", page, re.MULTILINE)
+    lists = re.findall(r"`(\w+)` with ([^;.]*)", row)
+    assert set(re.findall(r"`(\w+)`", re.sub(r" with [^;.]*", "", row))) == set(answer)
+    for name, fields in lists:
+        assert set(re.findall(r"`(\w+)`", fields)) == set(answer[name][0])
 
 
 @pytest.fixture
@@ -84,12 +96,14 @@ def test_a_standby_takes_over_when_its_source_is_gone(start, tmp_path):
         log_in(mechanism, reader.login.key.partition(":")[2])
         plan = standby.json(*run, "--dry-run")
         assert (plan["topics"][0]["lag"], plan["groups"]) == (8, ["billing"])
+    check_fields("mirror run --dry-run", plan)
     assert standby.topics() == []
 
     assert "lag 0" in standby.run(*run, "--once")
     assert messages(standby) == messages(primary)
     primary.produce("orders", [("k", "never copied")])
     status = standby.json("mirror", "status")
+    check_fields("mirror status", status)
     assert [(one["state"], one["lag"]) for one in status["topics"]] == [("behind", 1)]
     assert [(one["group"], one["state"]) for one in status["groups"]] == [("billing", "caught up")]
 
@@ -123,7 +137,7 @@ def test_a_hidden_topic_and_a_write_after_the_promotion_are_reported(start, tmp_
         standby.run("mirror", "promote", "orders", "--allow=behind:orders")
     shown = standby.run("mirror", "promote", "orders", config, "--allow=retention:orders")
     assert "note: --allow retention:orders matches no finding" in shown
-    standby.run("mirror", "promote", "orders", config)
+    check_fields("mirror promote", standby.json("mirror", "promote", "orders", config))
     for side in (primary, standby):
         side.produce("orders", [("k", "late")])
     with pytest.raises((AssertionError, Refused), match="offsets 0 to 0 only in the source"):
@@ -156,6 +170,7 @@ def test_a_user_with_the_listed_permissions_goes_back(start, tmp_path, has_acls)
     with pytest.raises(Refused, match="no mirrored or promoted topic matches"):
         ann.run("mirror", "revert", "other")
     plan = ann.json("mirror", "revert", "orders", "--return-offsets", "--dry-run")
+    check_fields("mirror revert", plan)
     assert (plan["is_done"], plan["groups"][0]["offsets"][0]["wanted"]) == (False, 2)
     assert primary.group_lags() == {"billing": 2}
     assert "is a read-only mirror" in ann.run("mirror", "revert", "orders", "--return-offsets")

@@ -65,7 +65,7 @@ class DryRun:
         # A pattern without a topic is no error, because such a topic may be created later.
         patterns = self.selection.unmatched([topic.topic for topic in topics])
         remarks = [no_match(self.servers, patterns)] if patterns else []
-        remarks += [f"{topic.topic}: {remark}" for topic in topics for remark in topic.remarks]
+        remarks += [f"{topic.topic}: {remark}" for topic in topics for remark in topic.notes]
         remarks += [*verdict.remarks, *dict.fromkeys(acls.remarks if acls else ())]
         remarks += [] if self.with_acls else ["ACLs are copied only with --acls"]
         verdict = replace(verdict, remarks=[*remarks, "users, passwords and quotas are not copied"])

@@ -25,7 +25,7 @@ class PlannedTopic:
     action: str
     lag: int | None = None
     settings: Mapping[str, str] = field(default_factory=dict)
-    remarks: Sequence[str] = ()
+    notes: Sequence[str] = ()  # the name in the JSON of a dry run
     problem: str = ""
 
 
@@ -64,7 +64,7 @@ def planned_topics(topics: Topics) -> list[PlannedTopic]:
                 action=action,
                 lag=None if problem else facts.lag,
                 settings=facts.settings.values,
-                remarks=facts.settings.remarks,
+                notes=facts.settings.remarks,
                 problem=problem,
             )
         )
