@@ -108,6 +108,8 @@ class History:
         self.chance, self.here, self.kinds, self.caplog = random.Random(seed), here, kinds, caplog
         self.live, self.saved, self.damaged = {}, {}, set()
         self.steps, self.outcomes = [], Counter()
+        # Unlike ``saved``, this includes the incomplete backups, which may have a namesake too.
+        self.attempted = []
 
     async def run(self):
         for kind in self.kinds:
@@ -152,6 +154,7 @@ class History:
             self.damaged.add((kind, name))
 
     async def back_up(self, *_):
+        self.attempted.append(dict(self.live))
         with suppress(*[wp.Corrupt] * bool(self.damaged)):
             self.saved[(await self.here.back_up()).name] = dict(self.live)
 
@@ -168,20 +171,24 @@ class History:
         """Do what ``woodpecker restore`` does, and judge the outcome."""
         self.caplog.clear()
         wanted, here = parts.Parts(**{f"{kind}s": {new: old}}), self.here
-        births = {one[kind, old][0] for one in self.saved.values() if (kind, old) in one}
+
+        def births(backups):
+            return {one[kind, old][0] for one in backups if (kind, old) in one}
+
         try:
             chosen, source = await choosing.backup_with(here.place(), backup, here.store, wanted)
         except wp.NotFound:
             assert (kind, old) not in self.saved[backup or [*self.saved][-1]], self.steps
             return
         except wp.InvalidRequest as error:
-            if backup is not None or len(births) < 2 or "created again" not in str(error):
+            has_namesake = backup is None and len(births(self.attempted)) > 1
+            if not has_namesake or "created again" not in str(error):
                 raise
             self.outcomes[kind, "namesake"] += 1
             await self.command(kind, old, new, [*self.saved][-1])
             return
         born, content = self.saved[chosen.name][kind, old]
-        assert backup is not None or births == {born}, self.steps
+        assert backup is not None or births(self.saved.values()) == {born}, self.steps
         result = await self.attempt(kind, f"{old}={new}", source)
         if isinstance(result, wp.AlreadyExists):
             assert f"lose its {len(self.live[kind, new][1].values)} " in str(result), self.steps
