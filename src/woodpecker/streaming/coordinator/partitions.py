@@ -71,6 +71,7 @@ class Partitions:
         self._in_progress = 0
         # The keys are a topic's vcid and its new number of partitions.
         self._changing: dict[tuple[int, int], asyncio.Task[list[VchannelRecord]]] = {}
+        self._is_stopped = False
         self._make = make
         self._delete = delete
         self._spread = spread
@@ -109,6 +110,8 @@ class Partitions:
     async def _shared(self, topic: VchannelRecord, count: int, work: Work) -> list[VchannelRecord]:
         """Thousands take longer than a caller waits, so a repeated call waits for the same work."""
         key = (topic.vcid, count)
+        if self._is_stopped:
+            raise _left_to_another(topic.name)
         if key not in self._changing:
             task = self._runtime.spawn(work(), f"partitions of {topic.name}")
             task.add_done_callback(partial(self._done, key))
@@ -116,8 +119,7 @@ class Partitions:
         try:
             return await result_of(self._changing[key])
         except TaskStopped:
-            text = f"another coordinator is changing the partitions of {topic.name!r}: try again"
-            raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
+            raise _left_to_another(topic.name) from None
 
     def _done(self, key: tuple[int, int], task: asyncio.Task[list[VchannelRecord]]) -> None:
         del self._changing[key]
@@ -125,7 +127,8 @@ class Partitions:
             task.exception()  # told to those who wait, if there are any
 
     async def stop(self) -> None:
-        """Cancel the creations and deletions that are under way."""
+        """Cancel the creations and deletions that are under way, and begin no others."""
+        self._is_stopped = True
         await cancel_and_wait(*self._changing.values())
 
     async def _make_all(
@@ -227,6 +230,11 @@ class Partitions:
 
 def _existing(records: Iterable[VchannelRecord | None]) -> list[VchannelRecord]:
     return [record for record in records if record and record.state is not Life.DELETED]
+
+
+def _left_to_another(topic: str) -> Refused:
+    text = f"another coordinator is changing the partitions of {topic!r}: try again"
+    return Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text))
 
 
 def _taken(name: str, topic: str) -> Refused:

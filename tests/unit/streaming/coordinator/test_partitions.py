@@ -9,6 +9,7 @@ from tests.unit.streaming.coordinator.kit import World
 
 from woodpecker.errors import Unavailable
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS, VCHANNELS
+from woodpecker.streaming.coordinator.partitions import Partitions
 from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -234,4 +235,24 @@ async def test_who_asks_again_waits_for_the_same_work() -> None:
     impatient.cancel()
     assert [(await one).partitions for one in again] == [40, 40]
     assert asked < 40 + len(again) + 2, "each partition is made once"
+    await world.stop()
+
+
+@on_virtual_time
+async def test_a_request_that_outlives_its_coordinator_begins_no_growth(monkeypatch):
+    world = await running()
+    await world.ask(CreateChannel(name="a", request="r"))
+    spawn, begun = world.runtime.spawn, []
+
+    async def stop_meanwhile(*_):
+        await world.coordinators["c1"].stop()
+
+    monkeypatch.setattr(Partitions, "check", stop_meanwhile)
+    monkeypatch.setattr(
+        world.runtime, "spawn", lambda work, name: begun.append(name) or spawn(work, name)
+    )
+    with pytest.raises(Refused) as refused:
+        await world.ask(ChangeChannel(name="a", partitions=3))
+    assert "partitions of a" not in begun
+    assert refused.value.refusal.kind is ErrorCode.UNKNOWN
     await world.stop()
