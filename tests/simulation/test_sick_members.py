@@ -107,7 +107,7 @@ def test_a_healthy_cluster_makes_no_probe_even_if_a_clock_jumps_or_a_journal_han
 def test_the_mutants_of_the_rule_break_its_own_checks(name):
     result = find_mutant(name, likeliest_first(name, range(200))[:10])
     assert result is not None
-    assert "C37" in result.violations[0]
+    assert result.violations[0].startswith(("blame: ", "draining: ", "recovery: "))
 
 
 class Cluster:
