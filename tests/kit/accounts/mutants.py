@@ -43,4 +43,8 @@ def transact_retries_an_unknown_outcome() -> Patches:
 
 @mutant("a bookmark passes a cut only with all that precedes the growth", ACCOUNTS)
 def bookmark_passes_a_cut_early() -> Patches:
-    return [(OrderedReader, "_may_pass", lambda *_: True)]
+    # A bookmark that knows that it is astride a growth would prove nothing, and so do no harm.
+    return [
+        (OrderedReader, "_may_pass", lambda *_: True),
+        (OrderedReader, "_lags_behind_cut", lambda *_: False),
+    ]
