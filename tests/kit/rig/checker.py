@@ -236,10 +236,11 @@ class _Checker:
         """A life that began after a message was durably finished never gets it.
 
         An older worker may still run a job whose lock it has lost, so its repeat proves nothing.
-        In an ordered queue, a delivery also shows that the key's previous job is finished.
+        In an ordered queue, the same holds for a job once the key's next one has been delivered.
         """
         before, dead = self._previous_jobs(), self._history.values("dead")
         opened, done, finished = dict[str, int](), set[str](), dict[tuple[str, str, str], int]()
+        followed = dict[str, int]()
         for line, (kind, *row) in enumerate(self._history.in_order()):
             if kind == "opened":
                 opened[row[0]] = line
@@ -252,8 +253,10 @@ class _Checker:
                 got = Got(*row)
                 if finished.get((got.topic, got.reader, got.name), line) < opened[got.life]:
                     yield "delivered after it was finished", f"{got.reader} of {got.topic}", got
+                elif got.reader == QUEUE and followed.get(got.name, line) < opened[got.life]:
+                    yield "delivery order", QUEUE, got
                 if got.reader == QUEUE and (previous := before.get(got.name)):
-                    finished.setdefault((JOBS, QUEUE, previous), line)
+                    followed.setdefault(previous, line)
                     if previous not in done and previous not in dead:
                         yield "delivery order", QUEUE, got
 
