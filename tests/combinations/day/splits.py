@@ -24,8 +24,10 @@ class Rebalanced(Feature):
             # A single server gets its second worker by a restart.
             day.service.stop()
             day.service.start()
-        day.shell.run("cluster", "rebalance")
-        self._is_split = True
+        plan = day.shell.json("cluster", "rebalance")
+        # A topic with its own mode has a second log, which may be just as large as the first.
+        self._is_split = len({process["before"] for process in plan["processes"]}) > 1
+        assert self._is_split or day.topic.mode, plan
 
     def check(self, day):
         names = TOPIC, NEIGHBOUR, *day.others
