@@ -9,10 +9,10 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from urllib.request import ProxyHandler, build_opener
 
 from tests.integration.released_kit import ROOT, released_env
 
+from woodpecker.base.host.direct_http import open_directly
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.proxy import DelayedBucket, delayed
 from woodpecker.bench.distant.server import PUT_MS
@@ -89,7 +89,6 @@ async def start_member(stack, argv, directory, away_ms=0.0, *, is_alone):
 
 
 def _is_ready(port):
-    opener = build_opener(ProxyHandler({}))
-    with suppress(OSError), opener.open(f"http://{HOST}:{port}/readyz", timeout=10):
+    with suppress(OSError), open_directly(f"http://{HOST}:{port}/readyz", timeout_s=10):
         return True
     return False

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from urllib.request import ProxyHandler, build_opener
 
 from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.direct_http import open_directly
 from woodpecker.bench.distant.server import distant_store
 from woodpecker.bench.distant.steady import PATIENCE_S, wait_until
 from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, running, serving
@@ -52,7 +52,7 @@ class DistantMember:
 
     def _is_ready(self) -> bool:
         url = f"http://{HOST}:{self._http_port}/readyz"
-        with suppress(OSError), build_opener(ProxyHandler({})).open(url, timeout=PATIENCE_S):
+        with suppress(OSError), open_directly(url, timeout_s=PATIENCE_S):
             return True
         return False
 

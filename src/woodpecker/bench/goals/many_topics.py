@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Sequence
-from urllib.request import ProxyHandler, build_opener
 
 from woodpecker.app.streaming import connect
+from woodpecker.base.host.direct_http import open_directly
 from woodpecker.base.host.machine import now, peak_rss_mb
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.server import DistantServer, distant_server
@@ -90,8 +90,8 @@ async def _tools(server: DistantServer) -> list[Found]:
 
 
 def _page(address: str, path: str) -> Found:
-    opener, begin = build_opener(ProxyHandler({})), now()
-    with opener.open(f"http://{address}{path}", timeout=PATIENCE_S) as response:
+    begin = now()
+    with open_directly(f"http://{address}{path}", timeout_s=PATIENCE_S) as response:
         response.read()
     return Found(goal=Goal(f"`GET {path}`", None, " ms"), value=1000 * (now() - begin))
 
