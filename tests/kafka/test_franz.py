@@ -70,6 +70,7 @@ async def run_under_strikes(program, test, strike, directory, notify):
         logs = json.loads(await cluster.shell("--output", "json", "assignment", "list"))
         await cluster.shell("channel", "create", "probe", "--partitions", str(len(logs)))
         env = os.environ | {"KGO_SEEDS": seeds, "KGO_TEST_RECORDS": size("10000", full="50000")}
+        env["KGO_TEST_RF"] = "1"  # the cluster's mode is file, which refuses more
         overdue_s = time.monotonic() + OVERDUE_S
         async with running_async(argv, env=env, stdout=output, stderr=output) as running:
             for strikes in itertools.count():
