@@ -71,12 +71,13 @@ def up_for_kafka(directory, test_settings=""):
 
 
 def python_with(version):
-    """A Python with this version of confluent-kafka, and its environment; fetched into a cache the first time."""
-    place = CACHE / f"confluent-kafka-{version}"
+    """An older Python with this version of confluent-kafka, and its environment; cached."""
     if version.startswith("2."):
-        _cached([*PIP_INSTALL, "--no-deps", "--target"], place, f"confluent-kafka=={version}")
-        return sys.executable, {"PYTHONPATH": str(place)}
-    # PyPI has it for older Pythons only.
+        _from_conda(place := CACHE / "python-3.11", "python=3.11")
+        options = "--python-version=3.11", "--only-binary=:all:"
+        return str(place / "bin" / "python"), pip_installed(f"confluent-kafka=={version}", *options)
+    # PyPI has it only for Pythons that are older still.
+    place = CACHE / f"confluent-kafka-{version}"
     _from_conda(place, "python=3.11", f"python-confluent-kafka={version}")
     return str(place / "bin" / "python"), {}
 
