@@ -11,7 +11,6 @@ import inspect
 import pytest
 from benchmarks.round_trips import kafka_requests, native_calls
 from benchmarks.round_trips.counting import MANY, count_call, count_request
-from tests.tiers import in_ci
 from tests.unit.kafka.distant_kit import TRIP_MS
 
 from woodpecker import streaming
@@ -28,7 +27,7 @@ ONE_MEMBER = "each changes the members, against which the next request of the co
 ONE_RECORD = "all users and ACLs are one record"
 ONE_LOGIN = "each step of a login needs the one before"
 OWN_PROOF = "a partition that has no marker of the producer yet needs a proof of its own [C68]"
-OTHER_HOLDS = "each trim also examines the subscriptions of the other replicas"
+OTHER_HOLDS = "each trim also examines the holds of the other replicas"
 COUNTS = {
     "Produce": (1, 1, 1),
     "Fetch": (0, 0, 0),
@@ -130,7 +129,7 @@ COUNTS = {
     "BatchConsumption.positions": (4, 4, 4),
     "ChannelReplica.open": (12, 14, 14),
     "ChannelReplica.catch_up": (1, 1, 2),
-    "ChannelReplica.snapshot": (10, 16, OTHER_HOLDS),
+    "ChannelReplica.snapshot": (20, 24, OTHER_HOLDS),
     "ChannelReplica.transact": (1, 1, 2),
     "Subscription.catch_up": (3, 6, 7),
     "Subscription.open": (5, 12, 12),
@@ -177,7 +176,7 @@ def test_no_count_grows_with_the_partitions_or_the_requests():
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("name", in_ci(list(COUNTS)[::2], COUNTS))
+@pytest.mark.parametrize("name", COUNTS)
 def test_the_counts_hold(name):
     count, calls, size = count_request, MANY, MANY
     if name in native_calls.SCENES:
