@@ -27,7 +27,7 @@ PAUSE = ".cache/pause-release"
 FIRST = {"partial", "exhaustive", "growth", "property", "simulation", "stateful"}
 ROTATING = ("tests/combinations/day/", "tests/faults/partial/")
 BENCHMARKS = (
-    "benchmarks/lasting/",
+    "tests/benchmarks/lasting/",
     "tests/integration/bench/",
     "tests/kafka/test_bench.py",
     "tests/unit/bench/",
