@@ -66,7 +66,10 @@ def debian(tmp_path):
     if not archive.exists():
         archive.parent.mkdir(exist_ok=True)
         unfinished = archive.with_name(f"debian-{os.getpid()}.tar")
-        run("mmdebstrap", "--variant=apt", f"--include={PACKAGES}", "forky", unfinished)
+        # This machine may use a snapshot of the mirror, and then has settings for its dates.
+        checks = re.findall(r"^Acquire::Check.*", run("apt-config", "dump"), re.MULTILINE)
+        options = [f"--include={PACKAGES}", *(f"--aptopt={check}" for check in checks)]
+        run("mmdebstrap", "--variant=apt", *options, "forky", unfinished)
         unfinished.rename(archive)
     tree.mkdir()
     run("tar", "-xf", archive, "-C", tree)
