@@ -32,13 +32,15 @@ def is_ours(frame):
 
 class System(types.ModuleType):
     def __new__(cls, *args):
-        # Importing calls `type(sys)`, and the property below would hide `platform.platform`.
+        # Importing calls `type(sys)`, and the method below would hide `platform.platform`.
         return types.ModuleType(*args)
 
-    @property
-    def platform(self):
+    # A property would not do: once code is warm, Python reads a module's dictionary directly.
+    def __getattribute__(self, name):
         # Libraries must still load their binaries for Linux.
-        return "darwin" if is_ours(sys._getframe(1)) else "linux"
+        if name == "platform" and is_ours(sys._getframe(1)):
+            return "darwin"
+        return super().__getattribute__(name)
 
 
 def control(fd, command, *args, real=fcntl.fcntl, sync=os.fsync):
