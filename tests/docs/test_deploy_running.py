@@ -169,7 +169,9 @@ class System:
 
 @contextmanager
 def booted(nspawn, tree, log):
-    with running([*nspawn, "--boot"], env=ENV, stdout=log, stderr=log) as process:
+    # Debian's systemd needs cgroups of version 2, also where the host still has both versions.
+    env = ENV | {"SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"}
+    with running([*nspawn, "--boot"], env=env, stdout=log, stderr=log) as process:
         try:
             children = Path(f"/proc/{process.pid}/task/{process.pid}/children")
 
