@@ -26,11 +26,11 @@ GIVEN = {
 
 
 def _modules(page: str) -> list[str]:
-    """Blocks that wait for something are one coroutine, in their order; others are programs."""
+    """Blocks that wait, and tests of what those define, are one coroutine. Others are programs."""
     together, alone = [], []
     for block in filter(USES_WOODPECKER.search, pages.blocks(page, "python")):
         waits = pages.parse(block, page).co_flags & inspect.CO_COROUTINE
-        (together if waits else alone).append(block)
+        (together if waits or (together and block.startswith("def test_")) else alone).append(block)
     modules = [f"import woodpecker as wp\n\n{block}" for block in alone]
     if together:
         body = textwrap.indent("\n".join(together), "    ")
