@@ -108,7 +108,7 @@ def test_login_sending_and_the_live_tail_work_under_a_prefix(service, tmp_path):
         (token,) = page.evaluate("Object.values(localStorage)")
         page.reload()
         page.get_by_role("button", name="Log out").click()
-        expect(page.get_by_label("Key")).to_be_visible(timeout=WAIT_MS)
+        expect(page.get_by_role("button", name="Log in")).to_be_visible(timeout=WAIT_MS)
         url, headers = (
             f"http://{service.process.http}/api/v1/channels",
             {"Authorization": f"Bearer {token}"},
