@@ -317,7 +317,7 @@ async def test_a_plan_names_what_cannot_be_copied_and_creates_nothing():
             await side.create("taken")
         new, taken = await dry_run(pair)
         assert (new.action, new.lag, taken.action) == ("create", 2, "refuse")
-        assert "confluent.tier.enable=true is not copied" in new.remarks[0]
+        assert "confluent.tier.enable=true is not copied" in new.notes[0]
         assert "check that the source is not this service" in taken.problem
         assert [one.name for one in await pair.mirrors.topics()] == ["taken"]
 
