@@ -65,6 +65,7 @@ def hide_files(event, args):
 for module, names in MISSING.items():
     for name in names.split():
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count  # as Python defines it where `sched_getaffinity` is missing
 sys.__class__ = System
 fcntl.F_FULLFSYNC, fcntl.fcntl, os.fsync = 51, control, weak_sync
 ctypes.CDLL.__getattr__ = find_in_library
