@@ -15,6 +15,7 @@ from tests.integration.iceberg.sink_kit import TABLE
 from tests.tiers import size
 
 import woodpecker as wp
+from woodpecker.base.host import filesystems
 from woodpecker.tables.iceberg import catalogs, files, orphans
 from woodpecker.tables.iceberg.core.upkeep import MAX_AGE, MIN_COUNT, MOST_SNAPSHOTS
 from woodpecker.tables.iceberg.table import _NEW_PROPERTIES
@@ -180,6 +181,20 @@ async def test_a_commit_has_one_file_for_each_partition(shop, monkeypatch):
     rows = sorted(shop.rows("n", "day", "tags"), key=lambda row: row["n"])
     assert rows == [{"n": n, "day": day, "tags": [{"a": n}]} for n, day in enumerate(days)]
     assert len(shop.table.scan("day = 7").to_arrow()) == days.count(7)
+
+
+@pytest.mark.parametrize("commits", [0, 1])
+async def test_nothing_is_committed_where_a_name_cannot_be_synced(shop, monkeypatch, commits):
+    await commit(shop, commits)
+    (mounts := shop.directory / "mountinfo").write_text(
+        f"40 1 0:50 / {shop.directory}/warehouse rw - fuse.sshfs a:/b rw\n"
+    )
+    with monkeypatch.context() as patch:
+        patch.setattr(filesystems, "_MOUNTS", mounts)
+        with pytest.raises(wp.InvalidRequest, match="sshfs cannot sync"):
+            await commit(shop)
+    await shop.copy()
+    assert shop.table.scan().count() == commits + 1
 
 
 async def test_a_metadata_file_is_synced_before_the_catalog_names_it(shop, monkeypatch):

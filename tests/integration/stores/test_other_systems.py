@@ -102,12 +102,14 @@ def test_a_network_file_system_that_cannot_sync_a_directory_is_only_read(tmp_pat
     need(SFTP, "openssh-sftp-server")
     prepare_mount(tmp_path)
     steps = """
-    echo old | "$@" --store served/store append orders --create
+    "$@" --store served/store log create orders
+    echo old | "$@" --store served/store append orders -
     "$@" --store served/store backup served/backup
     "$@" --store restored restore mount/backup
     "$@" --store restored read orders | grep old
     "$@" --store mount/new log create orders 2>&1 | grep "sshfs cannot sync"
     "$@" --store restored backup mount/second 2>&1 | grep "sshfs cannot sync"
+    "$@" --store restored export orders mount/orders.wal 2>&1 | grep "sshfs cannot sync"
     """
     check([*UNSHARE, "sh", "-ec", SSHFS + steps, "sh", *COMMAND], cwd=tmp_path)
 

@@ -6,6 +6,8 @@ import os
 import re
 from pathlib import Path
 
+from woodpecker.errors import InvalidRequest
+
 # On these, O_DIRECT, flock, mmap and fsync behave as ``file`` mode needs. Network, FUSE and stacked
 # file systems are left out on purpose, because some of them silently break one of these.
 LOCAL_FILE_SYSTEMS = frozenset(
@@ -22,6 +24,8 @@ SHARED_FILE_SYSTEMS = frozenset(
     | {"ocfs2", "smb3", "smbfs", "virtiofs"}
     | {"fuse.gcsfuse", "fuse.glusterfs", "fuse.rclone", "fuse.s3fs", "fuse.sshfs"}
 )
+# It has no operation that syncs a directory. The kernel reports success, so a test cannot find this.
+_SSHFS = "fuse.sshfs"
 _MOUNTS = Path("/proc/self/mountinfo")  # Exists on Linux only.
 
 
@@ -44,8 +48,7 @@ def is_nfs3(path: Path) -> bool:
 def why_unsafe(path: Path) -> str:
     """Say why the mount of ``path`` can lose acknowledged writes, or return "" if none is known."""
     kind, options = _mount_of(path)
-    # It has no such operation, and the kernel then reports success, so a test cannot find this.
-    if kind == "fuse.sshfs":
+    if kind == _SSHFS:
         return (
             "sshfs cannot sync a directory and can hide the files that other machines create, "
             "which would lose data; use a bucket, NFS 4 or a local disk"
@@ -57,6 +60,15 @@ def why_unsafe(path: Path) -> str:
             "data; mount it with NFS 4, or with lookupcache=positive"
         )
     return ""
+
+
+def require_directory_sync(path: Path) -> None:
+    """Refuse a place where a new file could lose its name. Raises: InvalidRequest."""
+    if file_system_of(path) == _SSHFS:
+        raise InvalidRequest(
+            f"{path} cannot be written: sshfs cannot sync a directory, so a power failure could "
+            "lose new files; use a local disk or NFS"
+        )
 
 
 def _mount_of(path: Path) -> tuple[str, list[str]]:

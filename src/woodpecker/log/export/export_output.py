@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import BinaryIO, Self
 
 from woodpecker.base.host.directories import sync_directory
+from woodpecker.base.host.filesystems import require_directory_sync
 from woodpecker.base.host.permissions import closed_opener
 from woodpecker.base.host.syncs import sync_file
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -177,6 +178,7 @@ class FileOutput(Output):
     def _create(self) -> BinaryIO:
         if self._target.exists() and not self._target.is_file():
             raise CannotWrite(f"{self._target} cannot be written: it is not a regular file")
+        require_directory_sync(self._target.parent)
         begin_step()
         return close_if_late(open(self._part, "wb", opener=closed_opener))
 

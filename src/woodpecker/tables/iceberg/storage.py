@@ -10,6 +10,7 @@ from pyiceberg.io import FileIO, OutputFile
 from pyiceberg.io.pyarrow import BUFFER_SIZE, PyArrowFileIO
 
 from woodpecker.base.host.directories import sync_directory
+from woodpecker.base.host.filesystems import require_directory_sync
 from woodpecker.base.host.permissions import close_to_others
 from woodpecker.base.host.syncs import sync_file
 
@@ -54,7 +55,10 @@ def close_local(location: str) -> None:
 
 
 def sync_local(locations: Iterable[str], table_location: str) -> None:
-    """Sync the local files and their directories, which pyiceberg does not do. Raises: OSError."""
+    """Sync the local files and their directories, which pyiceberg does not do.
+
+    Raises: OSError, InvalidRequest.
+    """
     root = Path(PyArrowFileIO.parse_location(table_location)[2])
     directories: dict[Path, None] = {}
     for location in filter(is_local, locations):
@@ -64,5 +68,7 @@ def sync_local(locations: Iterable[str], table_location: str) -> None:
         # The directories of the table and of its namespace may be new too.
         inner = (parent for parent in path.parents if parent.is_relative_to(root.parent.parent))
         directories |= dict.fromkeys([path.parent, *inner])
+    if directories:
+        require_directory_sync(root)
     for directory in directories:
         sync_directory(directory)

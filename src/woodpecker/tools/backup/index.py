@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from woodpecker.base.host.directories import sync_directory
+from woodpecker.base.host.filesystems import require_directory_sync
 from woodpecker.base.host.permissions import DIRECTORY_MODE, closed_opener
 from woodpecker.base.host.syncs import sync_file
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -100,6 +101,7 @@ class Index:
 
 
 def make_empty(directory: Path) -> None:
+    require_directory_sync(directory.parent)
     try:
         directory.parent.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
         _refuse_place(directory.parent)

@@ -17,6 +17,7 @@ from woodpecker.log.disk.reserve import RESERVE_BYTES, DiskReserve
 from woodpecker.log.segments.object.reader import ObjectSource
 from woodpecker.log.storage import local_mount
 from woodpecker.log.storage.local import LocalObjectStore
+from woodpecker.tools.backup.copying import back_up
 
 RECORD = "meta/log/orders"
 
@@ -109,6 +110,17 @@ async def test_a_mount_that_can_lose_writes_is_only_read(store, mount, kind, adv
         with pytest.raises(wp.InvalidRequest, match=advice):
             await change
     assert await store.head("a/0") is None
+
+
+async def test_no_export_or_backup_is_written_where_its_name_cannot_be_synced(tmp_path, mount):
+    async with wp.connect(tmp_path / "store", background=False) as client:
+        log = await client.create_log("orders")
+        mount("fuse.sshfs")
+        with pytest.raises(wp.InvalidRequest, match="sshfs cannot sync"):
+            await log.export(str(tmp_path / "copy"))
+        with pytest.raises(wp.InvalidRequest, match="sshfs cannot sync"):
+            await back_up(client, tmp_path / "copy", lambda *_: None)
+    assert not list(tmp_path.glob("copy*"))
 
 
 async def test_the_exporting_machine_writes_objects_too(tmp_path, mount):
