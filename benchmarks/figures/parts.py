@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from benchmarks.figures import programs
 from benchmarks.figures.results import Failed
 from benchmarks.lasting import compare
-from benchmarks.lasting.bucket import GO, KEYS, NEEDS_GO, bulk_memory_mb, cheap_bucket
+from benchmarks.lasting.bucket import GO, KEYS, NEEDS_GO, cheap_bucket
 from benchmarks.lasting.cases import CASES, KAFKA_WARM_UP_S, Case
 from benchmarks.round_trips import __main__ as round_trips
 from tests.kafka import settings_table
@@ -69,7 +69,7 @@ class Lasting:
         os.environ.update(KEYS)
         warm_up_s = self.case.kafka_warm_up_s * scale
         case = replace(self.case, **self.settings(scale), kafka_warm_up_s=warm_up_s)
-        store = cheap_bucket(memory_mb=int(bulk_memory_mb() * min(scale, 1)))
+        store = cheap_bucket(memory_mb=int(case.bucket_memory_mb() * min(scale, 1)))
         with nullcontext() if case.is_on_disk else store as bucket:
             rounds = range(self.rounds if scale >= 1 else 1)
             return self.taken([compare.run_once(case, self.system, bucket, None) for _ in rounds])

@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass, replace
 
+from benchmarks.lasting.bucket import bulk_memory_mb
+
 from woodpecker.bench.fleet.plan import FLEETS, Fleet
 from woodpecker.bench.lasting.plan import LOADS, Load
 
@@ -33,6 +35,14 @@ class Case:
     kafka_warm_up_s: float = 0
     settings: str = ""
     shown: tuple[str, ...] = BULK
+
+    @property
+    def is_bulk(self):
+        return isinstance(self.load, Load) and self.load.unit == "messages"
+
+    def bucket_memory_mb(self):
+        """Many clients write little, but need gigabytes themselves while the server is behind."""
+        return bulk_memory_mb() if self.is_bulk else min(2000, bulk_memory_mb())
 
 
 ROWS, FLOOD = LOADS["rows"], replace(LOADS["keyed"], mb_s=0)

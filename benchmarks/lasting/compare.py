@@ -31,7 +31,7 @@ from tempfile import TemporaryDirectory, gettempdir
 
 import pytest
 from benchmarks.fleet.__main__ import programs
-from benchmarks.lasting.bucket import GO, KEYS, NEEDS_GO, bulk_memory_mb, cheap_bucket
+from benchmarks.lasting.bucket import GO, KEYS, NEEDS_GO, cheap_bucket
 from benchmarks.lasting.cases import CASES
 from benchmarks.memory.limit import Limit
 from tests.integration.released_kit import released_env
@@ -79,7 +79,7 @@ def parse():
     add("--rounds", type=int, default=3, help="with 0, only the saved runs are shown")
     add("--seconds", type=float, help="of each run, instead of the case's")
     add("--scale", type=float, default=1, help="multiplies each case's seconds and retention")
-    add("--memory-mb", type=int, default=bulk_memory_mb(), help="of the bucket")
+    add("--memory-mb", type=int, help="of the bucket; by default what suits each case")
     given = parser.parse_args()
     if not 0.01 <= given.scale <= 1000 or not (given.seconds is None or 1 <= given.seconds < 1e6):
         parser.error("give a --scale from 0.01 to 1000, and at least one second")
@@ -285,13 +285,15 @@ def main():
     os.environ.clear()
     os.environ.update(environment)
     # Cases that follow each other share a bucket, because it takes seconds to touch its memory.
-    for is_on_disk, group in groupby(given.cases, key=lambda name: CASES[name].is_on_disk):
+    groups = groupby(given.cases, key=lambda name: (CASES[name].is_on_disk, CASES[name].is_bulk))
+    for (is_on_disk, _), group in groups:
         with ExitStack() as stack:
             names, bucket = list(group), None
             if not is_on_disk and any(map(comparison.missing, names)):
                 if GO is None:
                     return NEEDS_GO
-                bucket = stack.enter_context(cheap_bucket(memory_mb=given.memory_mb))
+                memory_mb = given.memory_mb or CASES[names[0]].bucket_memory_mb()
+                bucket = stack.enter_context(cheap_bucket(memory_mb=memory_mb))
             for name in names:
                 comparison.complete(name, bucket)
     return int(any(run["errors"] for name in given.cases for run in comparison.runs_of(name)))
