@@ -32,6 +32,7 @@ from woodpecker.bench.stopping import run_benchmark
 from woodpecker.bench.target import open_target
 
 ROUNDS = 3
+JAVA_WARM_UP_S = 60  # before each figure of one log
 USUAL_WARM_UP_S = 100  # only for the estimates of --list
 # Four producers of librdkafka at this rate leave Kafka too little of two cores for a fair figure.
 SMALL_LOADS = [load for load in small_requests.LOADS if not load.bystander_target_ms]
@@ -113,7 +114,8 @@ def number_in(text, after=""):
 async def one_log(part, directory, seconds, scale):
     async with open_target(directory) as target:
         plan = Plan(pairs=1, seconds=seconds)
-        rows = await overview.run(target, print, plan=plan, java_warm_up_s=20 * scale, only=[part])
+        warm_up_s = JAVA_WARM_UP_S * scale
+        rows = await overview.run(target, print, plan=plan, java_warm_up_s=warm_up_s, only=[part])
     figures = {}
     for row in rows:
         if not row.figures:
@@ -207,7 +209,7 @@ def _offered(mb_s, **changes):
     return Lasting(replace(steady, load=load, seconds=36, **changes), "new")
 
 
-JAVA_TAKES_S = {"kafka": 135, "pulsar": 80}
+JAVA_TAKES_S = {"kafka": 295, "pulsar": 180}
 # These are the parts that `--runs` can take over.
 COMPARED = {
     f"{name}/{system}": Lasting(case, system, ROUNDS)
