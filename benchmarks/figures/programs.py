@@ -27,7 +27,7 @@ WAYS = {
         Case("blocking submit"): "Blocking `submit`",
         Case("send in 200 tasks"): "`send` in 200 tasks",
         Case("librdkafka produce"): "librdkafka",
-        Case("woodpecker produce --key-from"): "`woodpecker produce --key-from`",
+        Case("woodpecker produce --key-from"): "`woodpecker produce`",
         Case("append_many", LOG): "A plain log's `append_many`",
         Case("ready and submit to a log", LOG): "A plain log's `submit`",
     },
