@@ -92,6 +92,18 @@ def test_a_read_only_backup_warns_that_it_is_not_recorded(cli, tmp_path, monkeyp
     assert cli.json("status")["last_backup_at_ms"] is None
 
 
+@pytest.mark.parametrize("is_restored", [True, False])
+def test_a_backup_removes_only_backups_of_its_own_store(cli, tmp_path, is_restored):
+    place, other = (tmp_path / "place").as_uri(), Cli(str(tmp_path / "other"))
+    originals = [cli.json("backup", place, "--keep", "14")["backup"]["name"] for _ in range(2)]
+    other.ok(*(("restore", place) if is_restored else ("log", "create", "log")))
+    first, second = (other.json("backup", place, "--keep", "1") for _ in range(2))
+    assert first["pruned"]["removed"] == []
+    assert second["pruned"]["removed"] == [first["backup"]["name"]]
+    assert Cli(None).json("backups", "verify", place)["backups"][:2] == originals
+    assert Cli(None).json("backups", "prune", place, "--keep", "1")["removed"] == originals[:1]
+
+
 def test_damage_that_was_found_is_not_shared_again(cli, tmp_path):
     place = (tmp_path / "place").as_uri()
     first = cli.json("backup", place)["backup"]["name"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -42,7 +43,13 @@ if TYPE_CHECKING:
 Url = Annotated[
     str, typer.Argument(metavar="URL", help="The place, such as s3://bucket/prefix or file:///dir.")
 ]
-Keep = Annotated[
+KeepOwn = Annotated[
+    int | None,
+    typer.Option(
+        min=1, metavar="N", help="Remove all but the newest N good backups of this store."
+    ),
+]
+KeepOfEach = Annotated[
     int | None,
     typer.Option(
         min=1, metavar="N", help="Remove all but the newest N good backups of each store."
@@ -65,7 +72,7 @@ def add_to(app: typer.Typer) -> None:
 def backup(
     ctx: typer.Context,
     directory: Where,
-    keep: Keep = None,
+    keep: KeepOwn = None,
     full: Annotated[
         bool,
         typer.Option("--full", help="Copy everything, and share nothing with earlier backups."),
@@ -123,7 +130,7 @@ def _back_up_to_place(session: Session, url: str, keep: int | None, *, is_full: 
     pruned = None
     try:
         if keep is not None:
-            pruned = _prune(session, url, keep=keep)
+            pruned = _prune(session, url, keep=keep, beside=made)
     finally:
         # The backup is finished even if the pruning fails.
         if session.is_json:
@@ -221,14 +228,18 @@ def _end_pruning(session: Session, url: str, pruned: Pruned | None) -> None:
 
 
 def _prune(
-    session: Session, url: str, *, keep: int | None = None, names: Sequence[str] = ()
+    session: Session,
+    url: str,
+    *,
+    keep: int | None = None,
+    beside: Finished | None = None,
+    names: Sequence[str] = (),
 ) -> Pruned:
     from woodpecker.tools import backup as backups
 
     try:
-        return with_place(
-            url, lambda place: backups.prune(place, keep=keep, names=names), writes=True
-        )
+        work = partial(backups.prune, keep=keep, beside=beside, names=names)
+        return with_place(url, work, writes=True)
     except Corrupt:
         _tell_store(session, url, set())
         raise
@@ -269,7 +280,7 @@ def _names_in(damage: Sequence[Damage]) -> set[str]:
     return {name for damaged in damage for name in damaged.backups}
 
 
-def prune(ctx: typer.Context, url: Url, keep: Keep = None) -> None:
+def prune(ctx: typer.Context, url: Url, keep: KeepOfEach = None) -> None:
     """Delete the data that no backup needs, including that of backups that were killed."""
     ctx.obj.writable()
     pruned = _prune(ctx.obj, url, keep=keep)

@@ -157,12 +157,17 @@ async def _read_all(
 
 
 async def prune(
-    place: BackupRepository, *, keep: int | None = None, names: Sequence[str] = ()
+    place: BackupRepository,
+    *,
+    keep: int | None = None,
+    beside: Finished | None = None,
+    names: Sequence[str] = (),
 ) -> Pruned:
     """Remove backups, and delete all data that no backup needs, also that of killed runs [C242].
 
     Args:
         keep: remove all but the newest so many good backups of each store [C243].
+        beside: ``keep`` applies only to the store of this backup.
         names: remove these backups, which need not be finished.
 
     Raises:
@@ -177,7 +182,7 @@ async def prune(
     for name in names:
         if not rules.is_running(catalog, name):
             await place.find(name)
-    old, damage = ([], []) if keep is None else await _replaced(place, keep, names)
+    old, damage = ([], []) if keep is None else await _replaced(place, keep, beside, names)
     removed = tuple(dict.fromkeys([*names, *old]))
     now_ms = place.runtime.now_us() // 1000
     catalog = await place.change(partial(rules.remove, names=removed, now_ms=now_ms))
@@ -206,11 +211,12 @@ async def prune(
 
 
 async def _replaced(
-    place: BackupRepository, keep: int, leaving: Collection[str]
+    place: BackupRepository, keep: int, beside: Finished | None, leaving: Collection[str]
 ) -> tuple[list[str], list[Damage]]:
     """Name the backups that newer ones replace, and return the damage found in those [C243]."""
     finished = (await place.newest()).catalog.finished
-    catalog = Catalog(finished=tuple(other for other in finished if other.name not in leaving))
+    counted = (other for other in finished if beside is None or other.store == beside.store)
+    catalog = Catalog(finished=tuple(other for other in counted if other.name not in leaving))
     damaged = await place.damaged(catalog.finished)
     if not rules.beyond(catalog, keep, damaged):
         return [], []

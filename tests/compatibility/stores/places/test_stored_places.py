@@ -34,5 +34,6 @@ def test_every_backup_is_restored(packed, tmp_path):
         new = Cli(str(tmp_path / name))
         assert new("restore", place, "--name", name).exit_code == 0
         assert asyncio.run(contents(new.store)) == entries
-    assert new.json("backup", place, "--keep", "1")["pruned"]["removed"] == names[:1]
+    new.ok("backup", place)
+    assert anybody.json("backups", "prune", place, "--keep", "1")["removed"] == names[:1]
     assert len(anybody.json("backups", "verify", place)["backups"]) == 2
