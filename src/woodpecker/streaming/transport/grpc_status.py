@@ -79,4 +79,6 @@ def refusal_of(error: AioRpcError, what: str) -> Refusal:
         if kind is ErrorCode.UNKNOWN
         else "nothing was done"
     )
+    if code is StatusCode.UNIMPLEMENTED:
+        what += " (upgrade the server if it is older than this client)"
     return Refusal(kind=kind, message=f"{what}: {code.name}: {details}; {advice}")

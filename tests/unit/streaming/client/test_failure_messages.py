@@ -15,3 +15,8 @@ def test_the_outcome_of_a_reconnection_does_not_contradict_that_of_the_message(c
     assert str(unknown(refusal, "orders")).endswith(
         "refused; it is not known whether it was written"
     )
+
+
+def test_a_server_that_lacks_a_call_may_need_an_upgrade():
+    error = AioRpcError(StatusCode.UNIMPLEMENTED, Metadata(), Metadata(), "Method not found!")
+    assert "upgrade" in refusal_of(error, "BeginLoad").message
