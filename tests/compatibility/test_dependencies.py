@@ -12,7 +12,7 @@ from tests.integration.released_kit import ROOT, unpack
 
 RELEASES = [
     "73890b9", "81fc9c8", "27bd2caa", "6b252928", "e1653240", "e1953cc0", "06ecce13", "c91a35ef",
-    "b1a14c03", "a67b9443",
+    "b1a14c03", "a67b9443", "5465d469",
 ]  # fmt: skip
 
 

@@ -273,7 +273,9 @@ def test_a_pod_finds_its_secret_as_with_a_released_chart(commit, secret, file, t
         assert variables_of(chart, secret)["WOODPECKER_SECRET_FILE"] == file
 
 
-@pytest.mark.parametrize("commit", ["e1953cc0", "06ecce13", "c91a35ef", "b1a14c03", "a67b9443"])
+@pytest.mark.parametrize(
+    "commit", ["e1953cc0", "06ecce13", "c91a35ef", "b1a14c03", "a67b9443", "5465d469"]
+)
 def test_a_released_chart_upgrades_with_its_own_values_and_keeps_what_is_fixed(commit, tmp_path):
     old = released_chart(commit, tmp_path / "old")
     # With --reuse-values, the old defaults replace the new ones.

@@ -22,6 +22,7 @@ VERSIONS = {
     "c91a35ef": "0.4.0",
     "b1a14c03": "0.5.0",
     "a67b9443": "0.6.0",
+    "5465d469": "0.7.0",
 }
 
 
@@ -44,6 +45,8 @@ def git_url(revision):
         ("wheel", "b1a14c03"),
         ("git", "a67b9443"),
         ("wheel", "a67b9443"),
+        ("git", "5465d469"),
+        ("wheel", "5465d469"),
     ],
 )
 def test_the_installed_package(form, release, seaweed, shell):

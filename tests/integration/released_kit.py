@@ -15,7 +15,11 @@ import pytest
 from tests.processes import clean_env
 
 ROOT = Path(__file__).resolve().parents[2]
-PREVIOUS, PREVIOUS_VERSION, PREVIOUS_LEVEL = "a67b9443", "0.6.0", 10
+# Tests of mixed versions need a peer that differs from this tree. Replace it with the newest release
+# before the protocol next changes.
+PREVIOUS, PREVIOUS_VERSION = "a67b9443", "0.6.0"
+NEWEST = "5465d469"
+LEVELS = {PREVIOUS: 10, NEWEST: 11}
 
 
 def unpack(release, target, *folders):

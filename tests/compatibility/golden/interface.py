@@ -1,7 +1,7 @@
 """What programs may rely on: public names, flags, settings, JSON fields, HTTP routes and gRPC messages.
 
-``python tests/compatibility/golden/interface.py > tests/compatibility/golden/interface.json`` records the part of it
-that the user docs show. The record is that of commit 3666d85c.
+``python tests/compatibility/golden/interface.py > tests/compatibility/golden/interface-COMMIT.json`` records the part
+of it that the user docs show. ``interface.json`` is the record of commit 3666d85c.
 """
 
 from __future__ import annotations

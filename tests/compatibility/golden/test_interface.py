@@ -21,6 +21,7 @@ from woodpecker.streaming import Position
 
 HERE = Path(__file__).parent
 TABLE = "| What now behaves differently | Upgrade step |"
+RECORDS = {"0.6.0": "interface.json", "0.7.0": "interface-5465d469.json"}
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 GLOBAL_FLAGS = {"--store", "--metadata", "--buffer", "--output", "-o", "--debug"}
 POSITIONS = json.loads((HERE / "pickled-positions.json").read_text(encoding="utf-8"))
@@ -33,15 +34,16 @@ def words(text: str) -> set[str]:
     return set(re.findall(r"[\w-]+", text))
 
 
-def upgrade_steps(changelog: str) -> list[set[str]]:
-    """The words in backticks of each row that has a step, in the newest section's table."""
-    table = changelog.split("\n## ")[1].partition(TABLE)[2].partition("\n\n")[0]
-    rows = re.findall(r"^\| .+ \| \S.* \|$", table, re.MULTILINE)
+def upgrade_steps(changelog: str, since: str) -> list[set[str]]:
+    """The words in backticks of each row that has a step, in the tables of later versions."""
+    later = changelog[: changelog.index(f"\n## {since}\n")]
+    tables = "".join(rest.partition("\n\n")[0] for rest in later.split(TABLE)[1:])
+    rows = re.findall(r"^\| .+ \| \S.* \|$", tables, re.MULTILINE)
     return [words(" ".join(re.findall(r"`([^`]+)`", row))) for row in rows]
 
 
-def without_a_step(breaks: Iterator[Break], changelog: str) -> list[str]:
-    rows = upgrade_steps(changelog)
+def without_a_step(breaks: Iterator[Break], changelog: str, since: str) -> list[str]:
+    rows = upgrade_steps(changelog, since)
     return [what for names, what in breaks if not any(names <= row for row in rows)]
 
 
@@ -101,11 +103,12 @@ def breaks(before: dict[str, Any], now: dict[str, Any]) -> Iterator[Break]:
         yield from lost_names(before[part], now[part])
 
 
-def test_every_break_has_an_upgrade_step() -> None:
-    promised = json.loads((HERE / "interface.json").read_text(encoding="utf-8"))
+@pytest.mark.parametrize("version", RECORDS)
+def test_every_break_has_an_upgrade_step(version) -> None:
+    promised = json.loads((HERE / RECORDS[version]).read_text(encoding="utf-8"))
     assert all(len(part) > 40 for part in promised.values())
     changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
-    assert without_a_step(breaks(promised, interface()), changelog) == []
+    assert without_a_step(breaks(promised, interface()), changelog, version) == []
 
 
 @pytest.mark.parametrize(
@@ -124,8 +127,8 @@ def test_only_a_row_that_names_a_break_excuses_it(row, unexplained) -> None:
         *broken_python({"wp.Log.trim": [["hard", "KEYWORD_ONLY", True]]}, {"wp.Log.trim": []}),
         *lost_names({"woodpecker up": ["--open"]}, {"woodpecker up": []}),
     ]
-    changelog = f"# Changes\n\n## 0.2\n\n{TABLE}\n|---|---|\n{row}\n"
-    assert len(without_a_step(iter(found), changelog)) == unexplained
+    changelog = f"# Changes\n\n## 0.2\n\n{TABLE}\n|---|---|\n{row}\n\n## 0.1\n"
+    assert len(without_a_step(iter(found), changelog, "0.1")) == unexplained
 
 
 @pytest.mark.parametrize("commit", POSITIONS)

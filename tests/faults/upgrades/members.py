@@ -6,9 +6,9 @@ import json
 from dataclasses import replace
 
 from tests.faults.surroundings import UNHURRIED, begin_with, unnamed, upgrade
-from tests.integration.released_kit import PREVIOUS_LEVEL
+from tests.integration.released_kit import LEVELS, PREVIOUS
 from tests.kit.rig.cluster import Cluster
-from tests.kit.rig.command import scenario
+from tests.kit.rig.command import flag, scenario
 from tests.kit.rig.plan import HEAVY
 from tests.kit.rig.run import TIED
 from tests.processes import COMMAND
@@ -20,9 +20,9 @@ from woodpecker.testing.servers.process import ServerProcess, free_port
 PLAN = {"reopen_s": 0, "rate": 3.0, "pace_s": 1.0}
 
 
-def released_cluster(run):
+def released_cluster(run, release=PREVIOUS):
     """Return three members that are yet to start."""
-    begin_with(run)
+    begin_with(run, release)
     store, metadata = f"file://{run.directory}/store", f"file://{run.directory}/metadata"
     settings = None if run.is_heavy else UNHURRIED
     cluster = Cluster(run, store, metadata=metadata, settings=settings)
@@ -42,21 +42,21 @@ async def ask(cluster, *words):
     return json.JSONDecoder().raw_decode(await cluster.command("--output", "json", *words))[0]
 
 
-@scenario()
-async def rolling_upgrade(run):
+@scenario(flag("--release", PREVIOUS, "the release to begin with", choices=LEVELS))
+async def rolling_upgrade(run, release):
     """Upgrade every member and the store, and take backups on the way."""
     from tests.faults.upgrades.backups import Backup
 
-    cluster = released_cluster(run)
+    cluster = released_cluster(run, release)
     first, *others = map(unnamed, cluster.members)
     load = await (await cluster.start()).load(**PLAN | (HEAVY if run.is_heavy else {}))
     await roll(run, [first])
     mixed = Backup(run, cluster, load, "mixed-backup")
     await mixed.take_amid_writes()
-    if PREVIOUS_LEVEL < LEVEL:
+    if LEVELS[release] < LEVEL:
         assert "upgrade them first" in await cluster.command("cluster", "upgrade", code=3)
     await roll(run, others)
-    if PREVIOUS_LEVEL < LEVEL:
+    if LEVELS[release] < LEVEL:
         standby = await start_released_standby(run, cluster)
         assert "coordinator on standby" in await cluster.command("cluster", "upgrade", code=3)
         await standby.kill()

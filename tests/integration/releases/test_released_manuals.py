@@ -1,6 +1,6 @@
-"""The examples in the promised manual work with today's code, after the changelog's upgrade steps.
+"""The examples in released manuals work with today's code, after the changelog's upgrade steps.
 
-That commit's tests of the manual run them and judge their output. The source, the chart and the other
+Each commit's tests of its manual run them and judge their output. The source, the chart and the other
 tests, with their kits, are today's.
 """
 
@@ -11,7 +11,7 @@ import sys
 
 import pytest
 from tests.docs.pages import FENCE
-from tests.integration.released_kit import unpack
+from tests.integration.released_kit import NEWEST, unpack
 from tests.processes import SRC, clean_env
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200)]
@@ -120,18 +120,24 @@ UPGRADE_STEPS = [
 ]
 
 
-@pytest.fixture(scope="module")
-def tree(tmp_path_factory):
-    tree = tmp_path_factory.mktemp(PROMISED)
+@pytest.fixture(scope="module", params=[PROMISED, NEWEST])
+def tree(request, tmp_path_factory):
+    tree = tmp_path_factory.mktemp(commit := request.param)
     shutil.copytree(
         SRC.parent / "tests", tree / "tests", ignore=shutil.ignore_patterns("__pycache__")
     )
     shutil.rmtree(tree / "tests/docs")
-    unpack(PROMISED, tree, ".", *(f":(exclude){one}" for one in ("tests", *TODAYS)))
-    unpack(PROMISED, tree, "tests/docs")
+    unpack(commit, tree, ".", *(f":(exclude){one}" for one in ("tests", *TODAYS)))
+    unpack(commit, tree, "tests/docs")
     shutil.copy(SRC.parent / "pyproject.toml", tree)
     for name in TODAYS:
         (tree / name).symlink_to(SRC.parent / name)
+    if commit == PROMISED:
+        upgrade(tree)
+    return tree
+
+
+def upgrade(tree):
     for path in (tree / "tests/docs").glob("*.py"):
         text = path.read_text(encoding="utf-8")
         for old, new in MOVED.items():
@@ -145,7 +151,6 @@ def tree(tmp_path_factory):
         text = (tree / name).read_text(encoding="utf-8")
         assert old in text, name
         (tree / name).write_text(text.replace(old, new), encoding="utf-8")
-    return tree
 
 
 def test_the_readme_and_every_guide_have_a_test(tree):
@@ -159,7 +164,7 @@ def test_the_readme_and_every_guide_have_a_test(tree):
     "test",
     [pytest.param(one, id=one, marks=[pytest.mark.alone] * (one == ALONE)) for one in EXAMPLES],
 )
-def test_the_examples_of_the_promised_manual(test, tree, tmp_path):
+def test_the_examples_of_a_released_manual(test, tree, tmp_path):
     options = [f"--tier={tier}" for tier in ("fast", "integration", "deep", "slow")]
     options += ["-v", "--tb=short", f"--basetemp={tmp_path / 'tmp'}"]
     if test == UNCLOSED:
