@@ -116,7 +116,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: woodpecker
-          image: "woodpecker:0.7.0"
+          image: "woodpecker:0.8.0.dev0"
           imagePullPolicy: IfNotPresent
           args:
             - up

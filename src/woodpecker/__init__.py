@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.core.values import Position, Where
     from woodpecker.tables.schemas.registry import SchemaRegistry
 
-__version__ = "0.7.0"
+__version__ = "0.8.0.dev0"
 
 # silent unless the application listens: without this, Python itself prints warnings to stderr
 logging.getLogger("woodpecker").addHandler(logging.NullHandler())

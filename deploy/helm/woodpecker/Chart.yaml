@@ -1,5 +1,5 @@
 apiVersion: v2
 name: woodpecker
 description: A Kafka-compatible streaming service on object storage
-version: 0.7.0
-appVersion: "0.7.0"
+version: 0.8.0-dev.0
+appVersion: "0.8.0.dev0"

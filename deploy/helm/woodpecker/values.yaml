@@ -7,7 +7,7 @@ enabled: true
 fullnameOverride: ""
 
 # Build it from deploy/container/Containerfile.
-image: woodpecker:0.7.0
+image: woodpecker:0.8.0.dev0
 imagePullSecrets: []
 
 # Drain the last member before you lower this number.
