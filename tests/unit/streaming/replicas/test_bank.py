@@ -202,7 +202,7 @@ def test_every_query_finds_the_whole_sum(seed, mode):
                 day.check(bank, day.acknowledged)
             assert day.queries > 10 and bank.loads
             # A node that was killed while it loaded holds the channel until its lease ends.
-            if (await day.rows.count()).messages == bank.messages:
+            if (await day.rows.count()).messages >= bank.messages:
                 await asyncio.sleep(LOAD_LEASE_MS / 1000 + 60)
             assert (await day.rows.count()).messages < bank.messages, "nothing was trimmed"
 
