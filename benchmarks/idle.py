@@ -6,8 +6,6 @@ Three machines on loopback and a real S3 server. Each machine runs one member, o
 ``logstore serve``, ``node serve``, ``coordinator serve``.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

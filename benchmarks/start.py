@@ -1,7 +1,5 @@
 """The CPU time that a server takes to start, and that a short command takes until its exit."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import resource

@@ -11,8 +11,6 @@
 Exit code 0: all of that held. Its directory is temporary and removed.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

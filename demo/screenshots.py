@@ -6,8 +6,6 @@
 The service has three members with TLS and users. The run fails if a page reports an error.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -8,8 +8,6 @@ same, from the .proto files (src/woodpecker/streaming/proto) or by reflection, a
 in docs/reference/other-languages.md.
 """
 
-from __future__ import annotations
-
 import queue
 import sys
 import time

@@ -8,8 +8,6 @@ takes two messages of a channel without partitions, prints and acknowledges them
 not reconnect. The frames are explained in docs/reference/other-languages.md.
 """
 
-from __future__ import annotations
-
 import queue
 import sys
 from collections.abc import Iterator

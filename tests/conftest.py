@@ -4,8 +4,6 @@ A skipped test is printed with its reason, which must say how to enable it. A te
 not installed is skipped automatically. With ``WOODPECKER_NO_SKIPS=1``, as in CI, every skip fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

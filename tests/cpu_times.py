@@ -6,8 +6,6 @@ A test function is judged by the mean of its cases, so new parameters do not out
 An outdated record only costs time: a new test stays fast, and a name that is gone matches nothing.
 """
 
-from __future__ import annotations
-
 import functools
 import time
 from collections import defaultdict

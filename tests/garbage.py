@@ -1,7 +1,5 @@
 """Keeps garbage collection cheap in a process that holds thousands of modules and tests."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Generator
 from contextlib import contextmanager

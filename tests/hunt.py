@@ -9,8 +9,6 @@ when each test last passed, so a failed test is among the first in the next hunt
 
 # ruff: noqa: T201  it is a command
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """Writes large objects to a directory in every way, and compares each byte. The key decides them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import asynccontextmanager, suppress

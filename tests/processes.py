@@ -4,8 +4,6 @@ By default a process has no input, a pipe as its output, and a clean environment
 those of ``subprocess.Popen``, except that ``stdout`` and ``stderr`` may be paths to append to.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -12,8 +12,6 @@ Unless it names paths, a run leaves the tests of benchmarks to the hunt, and tak
 cases in ``ROTATING``. ``README.md`` says what that guarantees.
 """
 
-from __future__ import annotations
-
 import time
 import zlib
 

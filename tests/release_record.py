@@ -4,8 +4,6 @@ A failure's file begins with four lines, of which whoever looks into it fills in
 The record of a suite that has passed repeats them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

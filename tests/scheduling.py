@@ -1,7 +1,5 @@
 """Hands tests to the workers so that clusters do not starve each other and lose their leases."""
 
-from __future__ import annotations
-
 import pytest
 from xdist.scheduler import LoadFileScheduling
 

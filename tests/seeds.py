@@ -6,8 +6,6 @@ A randomized test takes its parameters from ``seeds``. It must pass for every se
 seeds to assert that some run reached a case.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

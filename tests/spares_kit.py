@@ -1,7 +1,5 @@
 """Counts how often a run takes the short cuts of Kafka's transactions."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from woodpecker.streaming.core.txn import spares

@@ -1,7 +1,5 @@
 """One end-to-end test for the fast tier: ``woodpecker up``, a Kafka client and a crash."""
 
-from __future__ import annotations
-
 import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from tests.integration.streaming_kit import payloads, up

@@ -9,8 +9,6 @@ The fast tests that ``cpu_times.txt`` lists, and those of the architecture, are 
 tier. A run of the fast tier still includes them if it names paths, or has ``--ignore-times``.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import subprocess

@@ -3,8 +3,6 @@
 Each of them runs in a process of its own (``steps.py``), which reports its peak memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

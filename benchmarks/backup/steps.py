@@ -1,7 +1,5 @@
 """The processes of the benchmark of backups. Each does one step, and prints its figures as JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

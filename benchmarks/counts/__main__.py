@@ -12,8 +12,6 @@ copy a rule to lower them. Keep a shortcut only if it saves CPU time, and give i
 compares it with the plain path, like ``tests/unit/kafka/test_newest_batch.py``.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

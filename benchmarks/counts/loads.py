@@ -1,7 +1,5 @@
 """The small requests whose cost is counted. Each load yields a function that makes some of them."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import time

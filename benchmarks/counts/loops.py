@@ -4,8 +4,6 @@ They are ways of ``benchmarks.interfaces``, which also checks that their message
 loops of queues are left out, because their counts depend on how many jobs each fetch happens to get.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import threading

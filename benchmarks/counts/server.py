@@ -1,7 +1,5 @@
 """A real server whose bytecodes can be counted, either open to all or with users and quotas."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

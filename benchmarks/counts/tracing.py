@@ -4,8 +4,6 @@ SIGUSR1 starts the count, and SIGUSR2 ends it. Each then writes the file that th
 names, so that the caller knows when the signal has taken effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -4,8 +4,6 @@ Then the topic is deleted. The made-up slices have no objects, so attempts to jo
 listings are short. `python -m benchmarks.lasting` measures joins. This needs Linux and Go.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

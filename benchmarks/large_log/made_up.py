@@ -4,8 +4,6 @@ The real rules merge and join a few sample partitions, as if that took no time. 
 repeats the settled slices of a sample, and ends with those that were unsettled at some moment.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

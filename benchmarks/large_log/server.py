@@ -1,7 +1,5 @@
 """A real server, measured from outside. CPU times are those that Linux reports."""
 
-from __future__ import annotations
-
 import re
 import socket
 import struct

@@ -4,8 +4,6 @@ The member and each command have a cgroup of their own, which needs root. Withou
 told its memory, and only the peaks are judged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """The life of one large slice, with a real member and real commands under a limit on memory."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import suppress

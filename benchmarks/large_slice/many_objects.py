@@ -5,8 +5,6 @@ The store and the place are in memory. Each step has a new process, which loads 
 then measures by how much it grows. For the first backup, that includes the place's new objects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import pickle

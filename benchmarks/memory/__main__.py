@@ -5,8 +5,6 @@ not starve. The limit is a cgroup, which needs root. Without one, the member is 
 and its peak is judged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """A real limit on the memory or CPU time of a server and its children, and their peak memory."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import suppress

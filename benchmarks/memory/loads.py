@@ -1,7 +1,5 @@
 """Clients that cost little CPU time. Each load returns once its readers have all their messages."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

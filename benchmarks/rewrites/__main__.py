@@ -1,7 +1,5 @@
 """Counts how often a log writes each byte, on a model that needs no store."""
 
-from __future__ import annotations
-
 import argparse
 
 from benchmarks.rewrites.model import GB, HOUR_S, MB, QUIET, Load, Topic, flood, play

@@ -4,8 +4,6 @@ The real planner, merger, fold and rules of expiry do the work, and take no time
 rounds and the store are imitated. An offset stands for one byte. It also runs on release 0.5.0.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

@@ -3,8 +3,6 @@
 The times are virtual, so only requests take any.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from functools import partial

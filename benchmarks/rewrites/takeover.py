@@ -3,8 +3,6 @@
 The slices are made up. Requests take virtual time, to which the checkpoint's CPU time is added.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -5,8 +5,6 @@ targets compare two versions, which then run the load in turn. It needs `make se
 machine, and takes about ten minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -4,8 +4,6 @@ Every request to the store takes the same virtual time, and nothing else takes a
 the time of a call divided by that of a request, without the remainder that short timers add.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 

@@ -7,8 +7,6 @@ things that its request names, by number.
 # All scenes take the same arguments, whether they need them or not.
 # ruff: noqa: ARG005
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Ordinary librdkafka programs. Each load returns its waits in seconds."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

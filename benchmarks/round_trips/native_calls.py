@@ -7,8 +7,6 @@ makes the call, and that takes the call's number if several are made at once.
 # All scenes take the same arguments, whether they need them or not.
 # ruff: noqa: ARG005
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

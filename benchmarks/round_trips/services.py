@@ -1,7 +1,5 @@
 """Real servers of any version on an imitated distant bucket, with their clients a little way off."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -5,8 +5,6 @@ about eight times as much room. Both need rocksdict. Each case runs in a new pro
 settings, against one server.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

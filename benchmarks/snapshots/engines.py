@@ -1,7 +1,5 @@
 """States in SQLite and RocksDB: what their third snapshot uploads, its pause, and a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Several nodes of one replica, and one node with the replicas of many tenants."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import AsyncExitStack

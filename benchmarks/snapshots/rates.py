@@ -1,7 +1,5 @@
 """The first snapshot of a state, and its load by a new node, beside bare requests."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """What the cases share: the server, a look into its store, and a meter of time and memory."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import dataclass

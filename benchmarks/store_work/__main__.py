@@ -4,8 +4,6 @@ It runs in the simulator with default settings, so the counts are the same on ev
 the disk, each write stands for a file or a block that is synced. It takes about two minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 
 from benchmarks.store_work.counting import CASES, count_work

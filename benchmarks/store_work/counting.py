@@ -1,7 +1,5 @@
 """Counts what a service with default settings asks of its stores under a load, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

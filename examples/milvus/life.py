@@ -3,8 +3,6 @@
 Started by ``run``, in a network of its own: Milvus listens on every address.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -6,8 +6,6 @@ package (the pure core, the command line's help) does not load the whole.
 PYTEST_DONT_REWRITE keeps pytest from warning if a program imports this package before it runs pytest.
 """
 
-from __future__ import annotations
-
 import logging
 from importlib import import_module
 from typing import TYPE_CHECKING

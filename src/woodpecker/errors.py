@@ -4,8 +4,6 @@ An error's message says what happened, to what, and what to do. Further facts ar
 Exceptions of the libraries that Woodpecker uses are always converted to one of these.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, Literal
 
 Outcome = Literal["not_written", "unknown"]

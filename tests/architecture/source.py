@@ -1,7 +1,5 @@
 """Reading the source tree: files, modules and what they import."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from dataclasses import dataclass

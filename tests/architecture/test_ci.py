@@ -1,7 +1,5 @@
 """CI runs every model, every postponed test, and each case that ``tests/README.md`` lists."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What users and adapters rely on has a docstring: errors, ports, core modules, the public names."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The product tests a feature's level only to read stored data, or for the step to the newest level."""
 
-from __future__ import annotations
-
 import ast
 from collections import Counter
 

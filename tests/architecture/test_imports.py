@@ -1,7 +1,5 @@
 """Who may import whom: import-linter's contracts, and what each package may use from outside."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

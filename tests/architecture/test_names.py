@@ -1,7 +1,5 @@
 """A search for a class with a common name finds one class (ARCHITECTURE.md, "Words")."""
 
-from __future__ import annotations
-
 import ast
 
 import pytest

@@ -1,7 +1,5 @@
 """The command line and the console's findings never print "1 logs"."""
 
-from __future__ import annotations
-
 import ast
 import re
 from itertools import pairwise

@@ -3,8 +3,6 @@
 The kit's servers and workers are ended by the objects that start them.
 """
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The Kafka server asks a leader named questions, and never reads its fold."""
 
-from __future__ import annotations
-
 import ast
 import re
 

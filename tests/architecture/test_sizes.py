@@ -1,7 +1,5 @@
 """Files and functions stay small: a limit that grows with nobody's need is no limit."""
 
-from __future__ import annotations
-
 import ast
 
 from tests.architecture.source import functions, modules

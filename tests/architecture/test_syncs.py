@@ -1,7 +1,5 @@
 """Every sync goes through ``base/host/syncs.py``, because the usual calls are too weak on macOS."""
 
-from __future__ import annotations
-
 import ast
 import re
 

@@ -1,7 +1,5 @@
 """Opens buckets for tests that expect a definite answer to each single request."""
 
-from __future__ import annotations
-
 from woodpecker.log.storage.url import parse_store_url
 
 

@@ -1,7 +1,5 @@
 """A clock that only a test moves, for code that also uses threads, files or sockets."""
 
-from __future__ import annotations
-
 import asyncio
 
 from woodpecker.base.runtime.runtime import SystemRuntime

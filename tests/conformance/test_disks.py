@@ -1,7 +1,5 @@
 """The suite of disks, on the real one and on the simulated one."""
 
-from __future__ import annotations
-
 import os
 import random
 

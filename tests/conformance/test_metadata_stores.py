@@ -1,7 +1,5 @@
 """The suite of metadata stores, on all of ours."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 from typing import ClassVar

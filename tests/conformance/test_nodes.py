@@ -1,7 +1,5 @@
 """Sessions and directory of LogStore nodes, on every metadata store there is."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The suite of object stores, on all of ours, with the real servers that can be had."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from typing import ClassVar

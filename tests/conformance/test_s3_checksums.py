@@ -1,7 +1,5 @@
 """The archive on real S3 servers, behind a gateway that damages uploads or mishandles checksums."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The cloud store against an S3 server that fails, refuses, or ignores conditions."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

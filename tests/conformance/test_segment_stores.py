@@ -2,8 +2,6 @@
 server, LogStore nodes.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 

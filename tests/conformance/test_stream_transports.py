@@ -1,7 +1,5 @@
 """The suite of the streaming service's transports, on all of ours."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket

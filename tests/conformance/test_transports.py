@@ -1,7 +1,5 @@
 """The suite of transports, on all of ours."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -5,8 +5,6 @@ folder. So this copies the pages there, with the files that they link to. The na
 table of pages in README.md.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

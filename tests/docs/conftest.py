@@ -1,7 +1,5 @@
 """A shell in which the manual's commands run as printed, with files and ports of the test's own."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

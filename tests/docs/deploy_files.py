@@ -1,7 +1,5 @@
 """Reads from each file in deploy/ how it starts its members."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

@@ -1,7 +1,5 @@
 """A Kafka client for the tests of the manual and of deploy/."""
 
-from __future__ import annotations
-
 import time
 
 from confluent_kafka import Consumer, Producer

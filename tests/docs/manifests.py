@@ -1,7 +1,5 @@
 """Generates deploy/kubernetes from the Helm chart: ``python -m tests.docs.manifests``."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

@@ -1,7 +1,5 @@
 """The manual's pages and their blocks of code, for the tests that run them."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

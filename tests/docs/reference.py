@@ -7,8 +7,6 @@ Docstrings are in Google's style, with the sections of ``SECTIONS``. A method wh
 with "Internal:" is left out.
 """
 
-from __future__ import annotations
-
 import ast
 import copy
 import re

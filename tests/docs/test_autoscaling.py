@@ -1,7 +1,5 @@
 """The commands of the guide to autoscaling work as printed."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """docs/reference/channel-replicas.md: its program and its commands run as printed."""
 
-from __future__ import annotations
-
 import asyncio
 import textwrap
 

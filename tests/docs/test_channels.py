@@ -1,7 +1,5 @@
 """docs/reference/channels.md: programs and commands run as printed."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ Each machine is a home directory and a loopback address. The commands are those 
 the code between them does what the pages say in words.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Every command and flag of `woodpecker` that a page names is there."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The section on compaction in docs/reference/retention.md runs as printed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

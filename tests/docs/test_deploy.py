@@ -3,8 +3,6 @@
 Only paths, hosts and the bucket are replaced. ``test_deploy_running.py`` runs the image and the unit.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

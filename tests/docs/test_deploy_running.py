@@ -5,8 +5,6 @@ No image registry is used. A Debian tree with Python stands in for the image's b
 These tests need root, and Debian's ``buildah``, ``mmdebstrap`` and ``systemd-container``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import json

@@ -1,7 +1,5 @@
 """The documents keep what they say: links lead somewhere, commands exist, Python parses."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

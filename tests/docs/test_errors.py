@@ -1,7 +1,5 @@
 """Each error of the product has a line in the manual: had it an effect, may one retry, what to do."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

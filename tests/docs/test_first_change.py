@@ -1,7 +1,5 @@
 """The first change of CONTRIBUTING.md works as printed: its test fails, and then passes."""
 
-from __future__ import annotations
-
 import re
 import sys
 from types import ModuleType

@@ -1,7 +1,5 @@
 """docs/reference/from-kafka.md: its commands run as printed. Its program runs in tests/kafka."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

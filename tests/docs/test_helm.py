@@ -1,7 +1,5 @@
 """Helm accepts the chart, and the command line that it renders serves Kafka clients."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """docs/reference/from-kafka.md lists exactly the requests and versions that the server supports."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """examples/key_value_store.py in one process. tests/faults/test_failover.py kills and pauses it."""
 
-from __future__ import annotations
-
 import json
 
 from examples import key_value_store

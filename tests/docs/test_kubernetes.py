@@ -1,7 +1,5 @@
 """Helm renders the chart with the values of docs/guides/kubernetes.md. No Kubernetes runs."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The manual stays short. Make room by removing repetition, never by squeezing sentences."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

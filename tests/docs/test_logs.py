@@ -1,7 +1,5 @@
 """The guide to logs runs as printed, and the example of a test fails as its page says."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

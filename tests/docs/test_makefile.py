@@ -1,7 +1,5 @@
 """``make`` works beside a virtual environment of the reader's own, and checks other platforms."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The reference says of every kind of record in the metadata whether a repair brings it back."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

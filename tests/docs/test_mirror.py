@@ -1,7 +1,5 @@
 """The steps of docs/guides/mirror.md. The test broker is the source; tests/kafka has real ones."""
 
-from __future__ import annotations
-
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.docs.pages import blocks

@@ -1,7 +1,5 @@
 """The pages on metrics and alerts agree with the code and the shipped rules."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a user installs: the package with its manual, and nothing for tests in a program that asks for none."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Whatever a message of this or an earlier release says to read still leads to its subject."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

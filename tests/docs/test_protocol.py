@@ -1,7 +1,5 @@
 """docs/reference/protocol.md and the code name the same rules: each has a docstring or comment where the page says."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """docs/reference/queues.md: programs and commands run as printed."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json

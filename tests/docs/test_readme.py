@@ -1,7 +1,5 @@
 """The README's programs and commands run as printed."""
 
-from __future__ import annotations
-
 import re
 import sys
 

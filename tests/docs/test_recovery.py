@@ -1,7 +1,5 @@
 """The commands of docs/guides/recovery.md, as they are printed."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """docs/reference/python.md is current, and covers every public name."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -1,7 +1,5 @@
 """``make docs`` shows linked files, and fails on a broken link. CI builds the real manual with it."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """With each cause of docs/guides/slow.md on a real server, the guide finds it and no other."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

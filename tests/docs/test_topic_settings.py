@@ -1,7 +1,5 @@
 """The table of topic settings in docs/reference/from-kafka.md is the table that the server uses."""
 
-from __future__ import annotations
-
 import re
 
 from tests.docs.pages import ROOT

@@ -1,7 +1,5 @@
 """docs/guides/tutorial.md runs as printed, in one shell, and prints what it says."""
 
-from __future__ import annotations
-
 import re
 import sys
 

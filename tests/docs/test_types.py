@@ -1,7 +1,5 @@
 """Type checkers accept the Python of the manual, the examples and the demo, as a user's editor would."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import subprocess

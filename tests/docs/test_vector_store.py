@@ -1,7 +1,5 @@
 """examples/vector_store.py, and the guide to building a database, run as printed."""
 
-from __future__ import annotations
-
 import ast
 import json
 import os

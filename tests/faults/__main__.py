@@ -1,7 +1,5 @@
 """Lists and runs all scenarios: those of the package, and those that need this repository."""
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 

@@ -1,7 +1,5 @@
 """Eight processes move money and race for names with ``transact``, on three real members."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -3,8 +3,6 @@
 SIGUSR1 ends it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

@@ -3,8 +3,6 @@
 ``bank_clients.py`` has the writers and the replicas, which check every query themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -17,8 +17,6 @@ compaction something to remove. The history has these rows:
     trap ROLE PHASE                     trapped ROLE PHASE
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Writers of every interface send rising values of their keys while partitions are added."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -5,8 +5,6 @@ has a file with the name of a step, the process removes it after the step, and k
 has the file ``stall``, the next upload renames it to ``stalled``, and waits until that is removed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

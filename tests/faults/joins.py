@@ -1,7 +1,5 @@
 """Kills a member after every step of a join, and trims, backs up and splits in the middle of one."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Runs a scenario from a test, with the command that a person would use."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Runs a scenario in mount, process and network namespaces of its own, so nothing outlives it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

@@ -5,8 +5,6 @@ load spreads late, the PUTs do not return, or a planned stop pauses clients for 
 Those targets need a quiet machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -5,8 +5,6 @@ has a file with the name of a step, the process removes it after the step. It th
 the run's disks, or kills itself if there are none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

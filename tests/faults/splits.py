@@ -1,7 +1,5 @@
 """Scenarios that kill a member, or cut the power, after every step of the split of a log."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """Buckets, releases and observations that several kinds of scenario share."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections import Counter

@@ -1,7 +1,5 @@
 """One tenant of a cluster, at each of its ports: works, measures how long that takes, and tries what is not his."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import statistics

@@ -1,7 +1,5 @@
 """Short runs with real LogStore nodes: killed, paused, robbed of disks, cut off."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

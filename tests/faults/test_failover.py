@@ -6,8 +6,6 @@ The slow runs mostly wait. They print how long the takeovers took:
     pytest --tier slow -s tests/faults/test_failover.py
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

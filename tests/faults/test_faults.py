@@ -3,8 +3,6 @@
 ``make kill-short`` runs these, and ``make kill`` the long ones.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

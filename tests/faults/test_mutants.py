@@ -1,7 +1,5 @@
 """Bugs planted in real processes: each must be found, or the runs prove nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs the cycle of scaling without judging its times and rates."""
 
-from __future__ import annotations
-
 import pytest
 from tests.faults.kit import play
 

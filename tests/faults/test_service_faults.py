@@ -1,7 +1,5 @@
 """Short runs of the scenarios that strike a streaming service, each with every kind of client."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

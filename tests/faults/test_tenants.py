@@ -4,8 +4,6 @@ Prints how long one tenant's messages and questions took alone, beside the other
 (``-s`` shows it: median / 99th percentile), and how fast the other could write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Real clusters for tests: `woodpecker dev cluster` as a process, and what can be done to its processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Disks of their own for tests."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

@@ -1,7 +1,5 @@
 """A store in a real bucket with its metadata in a real etcd, and the processes that use it."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Processes of the streaming service for tests, and loads that know what must be there afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

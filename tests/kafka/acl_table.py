@@ -1,7 +1,5 @@
 """Sets of ACLs, and the requests that each set allows. Kafka and Woodpecker must both agree."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.integration.access import test_permissions as made

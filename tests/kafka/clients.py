@@ -1,7 +1,5 @@
 """Programs as users write them, with two more client libraries. Each gives what it saw."""
 
-from __future__ import annotations
-
 import asyncio
 
 import kafka

@@ -1,7 +1,5 @@
 """Two servers for the same programs: a real Kafka, and ``woodpecker up``."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

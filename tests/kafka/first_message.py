@@ -5,8 +5,6 @@ returns the seconds from the consumer's creation to its first message. All setti
 defaults.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

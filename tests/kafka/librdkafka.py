@@ -1,7 +1,5 @@
 """Programs as users write them with librdkafka, of any version: ``python librdkafka.py ADDRESS TOPIC`` prints what they saw."""
 
-from __future__ import annotations
-
 import sys
 import time
 

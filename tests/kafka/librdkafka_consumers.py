@@ -1,7 +1,5 @@
 """Programs with librdkafka and ``group.protocol=consumer``. Each returns what it saw."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The producers of settings_table.py for Python: CLIENT ADDRESS TOPIC SECONDS RATE [NAME=VALUE...]"""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

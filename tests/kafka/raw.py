@@ -1,7 +1,5 @@
 """Programs that speak the protocol themselves: what no client library lets one send. Each gives what it was told."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 

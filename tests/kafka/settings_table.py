@@ -4,8 +4,6 @@ Each producer sends messages of 1 kB: first as fast as it can to one partition, 
 with keys to 24 partitions. It prints how many were acknowledged, and their median wait in seconds.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """A real Kafka of any version and size, whose brokers can be restarted."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

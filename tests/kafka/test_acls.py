@@ -1,7 +1,5 @@
 """ACLs and passwords on a real server, and in the slow tier beside a real Kafka."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Kafka's tools for administration print what they print on Kafka, or say what is not supported."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

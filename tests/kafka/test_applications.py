@@ -1,7 +1,5 @@
 """Real applications with exactly-once give exact results, although they and Woodpecker are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys

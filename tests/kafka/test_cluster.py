@@ -1,7 +1,5 @@
 """Kafka's clients on three members, of which one is killed and one drained: a pause, and no error."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

@@ -1,7 +1,5 @@
 """Compaction in a real process, through librdkafka, the command line and the blocking API."""
 
-from __future__ import annotations
-
 import json
 import time
 

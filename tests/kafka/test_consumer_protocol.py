@@ -1,7 +1,5 @@
 """Real clients with ``group.protocol=consumer``, on a real Kafka and on ``woodpecker up``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import closing

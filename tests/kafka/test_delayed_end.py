@@ -1,7 +1,5 @@
 """An EndTxn that arrives late, on a connection that its client has given up, ends nothing [C72]."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Deleted records leave a real server's log with one partition, and all others stay."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -3,8 +3,6 @@
 With ``pytest --tier slow -s``, these tests also print how long their messages take.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

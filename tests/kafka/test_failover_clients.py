@@ -3,8 +3,6 @@
 Their requests for metadata wait for the next leader meanwhile, and their empty fetches end late.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

@@ -4,8 +4,6 @@ Meanwhile members are killed or drained, or logs are moved. The tests chain grou
 come and go, and fail if a record is lost, repeated or out of order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """kafka-python 2 discards the responses that it reads together with the end of a connection."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Kafka's clients log in as users of the service, over TLS, and may do what these were granted."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """librdkafka finishes a transaction whose group had no coordinator for a long time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

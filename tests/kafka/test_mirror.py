@@ -1,7 +1,5 @@
 """A migration from a real Kafka under load, during which the mirror and a member are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

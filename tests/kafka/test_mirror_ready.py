@@ -1,7 +1,5 @@
 """Groups that move from a real Kafka read what they would have read there, or the move is refused."""
 
-from __future__ import annotations
-
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Moves from older versions of Kafka, from a cluster that restarts, and through OAUTHBEARER."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import threading

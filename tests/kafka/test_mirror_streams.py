@@ -1,7 +1,5 @@
 """A Kafka Streams application with state moves from a real Kafka by the steps of the manual."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """A mirror of a real Kafka that compacts, forgets tombstones and holds what cannot be copied."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The steps of ``docs/guides/mirror-undo.md``, with a real Kafka as the source."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import subprocess

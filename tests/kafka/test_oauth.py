@@ -1,7 +1,5 @@
 """Clients of every kind log in with the tokens of a real OAuth server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

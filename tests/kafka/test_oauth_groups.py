@@ -1,7 +1,5 @@
 """People log in through their groups at a real OAuth server, and no user is ever added."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -1,7 +1,5 @@
 """Clients that are pinned to a release of Kafka work, and get the responses that Kafka gives."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from dataclasses import fields, is_dataclass, replace

@@ -3,8 +3,6 @@
 Run it with ``-s`` to see how long they take.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import signal

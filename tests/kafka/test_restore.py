@@ -1,7 +1,5 @@
 """Readers that keep running while their server is replaced by a restored one skip nothing [C131]."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

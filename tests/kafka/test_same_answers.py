@@ -1,7 +1,5 @@
 """The same programs on a real Kafka and on ``woodpecker up``: answers, offsets, errors and times are the same."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Every field of every response is what a real Kafka sends, apart from ``fields/intended.py``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import traceback

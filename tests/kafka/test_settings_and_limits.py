@@ -1,7 +1,5 @@
 """Settings, quotas and limits as librdkafka meets them on a running server."""
 
-from __future__ import annotations
-
 import pytest
 import pytest_asyncio
 from confluent_kafka import (

@@ -1,7 +1,5 @@
 """Real clients and tools in share groups."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import AsyncExitStack

@@ -3,8 +3,6 @@
 Otherwise, librdkafka drops it with the requests in flight, and a consumer does not join its group.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, suppress
 

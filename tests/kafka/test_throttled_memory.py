@@ -1,7 +1,5 @@
 """The backlog of throttled producers stays with them, and not in the server's memory."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

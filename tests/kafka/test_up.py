@@ -1,7 +1,5 @@
 """``woodpecker up`` between Kafka's clients and our own, its groups from the command line, and a kill -9."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Real consumers read in their own zones, although the topic lists three replicas."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Runs many commands of Kafka's own tools in one JVM, against any number of servers."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from base64 import b64decode

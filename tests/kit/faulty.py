@@ -1,7 +1,5 @@
 """Wrappers around the storage ports that inject faults, from a script or by seeded chance."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

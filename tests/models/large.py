@@ -1,7 +1,5 @@
 """Limits the time that is spent on the larger worlds."""
 
-from __future__ import annotations
-
 from tests.kit.model.checker import explore
 from tests.tiers import in_ci, is_full_size
 

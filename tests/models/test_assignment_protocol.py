@@ -3,8 +3,6 @@
 ``python -m tests.kit.model assignment`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.model.assignment.cases import MUTANTS, WORLDS
 from tests.kit.model.cases import Mutant, World

@@ -1,7 +1,5 @@
 """Backups beside a busy owner or a pruning, and restores of a topic, in every order of events; each mutant is caught."""
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.model.adoption import ADOPTION
 from tests.kit.model.backup import BACKUP

@@ -3,8 +3,6 @@
 ``python -m tests.kit.model joining hearing`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.model.cases import Mutant, World
 from tests.kit.model.hearing import HEARING

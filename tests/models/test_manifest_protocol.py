@@ -3,8 +3,6 @@
 ``python -m tests.kit.model manifest`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.model.cases import Mutant, World
 from tests.kit.model.manifest.cases import MUTANTS, WORLDS

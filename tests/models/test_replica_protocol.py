@@ -1,7 +1,5 @@
 """Standbys and the savers of snapshots, in every order of events; each mutant is caught."""
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.model.snapshots import SNAPSHOTS
 from tests.kit.model.standby import STANDBY

@@ -3,8 +3,6 @@
 ``python -m tests.kit.model segments`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.model.cases import Mutant, World
 from tests.kit.model.segment_life.cases import SEGMENTS

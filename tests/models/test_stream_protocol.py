@@ -8,8 +8,6 @@ stream-sink-tombstones, stream-joins, stream-conditions) shows the numbers, with
 counter-examples.
 """
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.model.cases import Mutant, World
 from tests.kit.stream_model.cases import PARTS

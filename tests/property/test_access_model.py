@@ -4,8 +4,6 @@ The model keeps a principal as ``(kind, issuer, name)``, so it cannot confuse tw
 also have names that imitate how the product spells the principals of another issuer or kind.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The linear judge against a dumb one that tries every order of a few operations."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 from itertools import permutations, product

@@ -1,7 +1,5 @@
 """Blocks against a second decoder, written from docs/reference/formats.md as slowly and plainly as can be."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from itertools import pairwise

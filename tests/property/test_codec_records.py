@@ -1,7 +1,5 @@
 """Records and sealed objects: any value comes back, any forged value is read or refused."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ Workers prepare objects and send their commands later, as stale as can be; the s
 a later manifest, and deletes later still. Mutants of the rules must be caught.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

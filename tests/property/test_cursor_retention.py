@@ -3,8 +3,6 @@
 Two retention runs and a cursor being created or moved back: an accepted cursor is never trimmed past.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """One flipped bit anywhere in a store is noticed by ``verify``, and the place is named."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Frames: what was sent arrives, in whatever pieces; whatever else arrives is an error and nothing worse."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import struct

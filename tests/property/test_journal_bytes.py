@@ -1,7 +1,5 @@
 """The journal's bytes: a second reader written from the docstring of ``log/formats/journal.py``, and files that were cut and flipped."""
 
-from __future__ import annotations
-
 import random
 import struct
 from dataclasses import dataclass

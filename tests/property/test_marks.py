@@ -1,7 +1,5 @@
 """The index of offsets never says a place beyond what is looked for, however the log is cut [C36]."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

@@ -1,7 +1,5 @@
 """Whatever clients do with their reservations, memory is bounded and everybody is served."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

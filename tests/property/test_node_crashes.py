@@ -4,8 +4,6 @@ One seed is one run: lives of a node on one simulated disk, each ended by power 
 After each, everything that was acknowledged is asked for again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import dataclass, field

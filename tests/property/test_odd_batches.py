@@ -1,7 +1,5 @@
 """A batch with a right checksum is refused, or every kind of reader gets past it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Placement against a dumb second version that tries every set of nodes; spread and load by statistics."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

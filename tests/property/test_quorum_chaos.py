@@ -5,8 +5,6 @@ are killed, hang, fill up, are cut off, and once a run are emptied. The real nod
 for ``python -m tests.kit.sim run --kind quorum``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Any layout of segments, any range: a reader gives exactly the slice, whatever form the parts have."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -4,8 +4,6 @@ Each history creates, changes, damages, deletes, backs up and restores logs and 
 They share two names, so a restore often meets a namesake, or what an earlier restore has made.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

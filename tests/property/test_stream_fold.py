@@ -1,7 +1,5 @@
 """Folds of whatever an owner may write: checkpoints, order, sessions, verdicts; and what readers make of it."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

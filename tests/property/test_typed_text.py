@@ -1,7 +1,5 @@
 """Parsers of what people type and bring: any text has a value or one clear refusal; what is printed is read again."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from contextlib import suppress

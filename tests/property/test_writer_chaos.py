@@ -5,8 +5,6 @@ bytes; what was NotWritten is nowhere; what was unknown is as ``resolve`` says i
 no task is left; the counters are back at zero; the invariants of the manifest hold; the chain verifies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """The register: the fold of any prefix is the checkpoint at that cut, whatever the grouping."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

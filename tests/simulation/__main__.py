@@ -25,8 +25,6 @@ also helps, because it sees a broken rule before any data is lost.
 
 # ruff: noqa: T201  it is a command
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Searches for a seed that fails with a planted bug and passes without it."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 from unittest.mock import patch

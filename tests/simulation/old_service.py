@@ -3,8 +3,6 @@
 The moment is that of any write of a record, so it often lies within a creation or a split.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -5,8 +5,6 @@ acknowledged message may be lost, no offset be given out twice, and no stranger 
 refused before. ``python -m tests.simulation.operator_history FIRST COUNT`` runs many seeds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

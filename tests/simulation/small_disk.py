@@ -3,8 +3,6 @@
 In modes file and quorum, the open segments lie elsewhere, and sealing copies them to the disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -1,7 +1,5 @@
 """The whole service on a bucket that damages uploads, and that stops checking their checksums."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

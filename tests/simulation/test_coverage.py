@@ -1,7 +1,5 @@
 """A long campaign must have injected every fault that its kind can meet, and no other is asked for."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

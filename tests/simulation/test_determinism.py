@@ -1,7 +1,5 @@
 """One seed is one run, byte for byte: in another process, with another hash seed, after other work."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What `status` says about a store's disk, from its first message until it is full."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import asdict
 

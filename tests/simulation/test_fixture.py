@@ -1,7 +1,5 @@
 """The fixture for users: what their code meets in it, and that it finds what is wrong with their code."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

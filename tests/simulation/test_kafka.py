@@ -1,7 +1,5 @@
 """The kind ``kafka`` runs topics of mode ``quorum``, and reaches the short cuts of transactions."""
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.kafka_sim.plan import MIXED_SEEDS, draw
 from tests.kit.sim.run import run_seed

@@ -3,8 +3,6 @@
 ``python -m tests.simulation --mutants`` shows which of them the seeds of CI catch.
 """
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.model.manifest.cases import MUTANTS as OF_MANIFESTS
 from tests.kit.model.object.cases import MUTANTS as OF_OBJECTS

@@ -1,7 +1,5 @@
 """The example of docs/reference/log-details.md: a consumer that commits too early loses work, and the fixture finds it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A service notices old metadata, and its repair brings back all that it had acknowledged."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """A repair after any history of an operator loses nothing, and opens nothing."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What the bucket notes about a service, and what a repair does with and without those notes."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from unittest.mock import patch

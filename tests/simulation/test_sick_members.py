@@ -1,7 +1,5 @@
 """Partly broken members on virtual time. ``kafka_sim/ward.py`` has the checks that all cases share."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

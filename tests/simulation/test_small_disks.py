@@ -1,7 +1,5 @@
 """A disk that the retention fits never stalls, and freeing it early harms no reader or backup."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

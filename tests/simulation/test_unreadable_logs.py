@@ -1,7 +1,5 @@
 """Commands outwait an outage while they fold a log, and a member lets another one try."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Secrets, TLS files and wp:// URLs: what is taken from where, and what is refused at once."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.base.security.credentials import make_access, nodes_of

@@ -1,7 +1,5 @@
 """A call whose effect may still come raises ``OutcomeUnknown``, which older handlers catch too."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """What an editor offers behind ``woodpecker.``, and the names that programs import."""
 
-from __future__ import annotations
-
 import woodpecker as wp
 from woodpecker import blocking
 

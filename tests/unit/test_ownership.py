@@ -1,7 +1,5 @@
 """What is made in a store belongs to whom the store belongs, whoever makes it."""
 
-from __future__ import annotations
-
 import os
 import stat
 

@@ -1,7 +1,5 @@
 """Whatever a reader returns can be passed to another process."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 

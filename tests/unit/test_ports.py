@@ -1,7 +1,5 @@
 """Ports that are reserved for servers which have not started yet."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Builds a log client from URLs and settings, and picks its storage and metadata adapters."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Builds the parts that a client needs to talk to LogStore nodes, each on first use."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ This is apart from ``streaming.py`` so that administrative commands need not imp
 consumers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Parses positions in a channel or topic as people type them, in a command or in the console."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 

@@ -3,8 +3,6 @@
 It folds the service's logs itself, so no member has to run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import field
 

@@ -1,7 +1,5 @@
 """Reads the records and snapshots of a channel's replicas from a store or a backup, without a member."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from functools import partial

@@ -1,7 +1,5 @@
 """Builds gRPC clients of the streaming service. The service's processes are in ``server``."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import socket

@@ -1,7 +1,5 @@
 """Parses times as people type them: ``-5m``, ``1h``, ``2026-12-18`` or ``2026-12-18T10:00Z``."""
 
-from __future__ import annotations
-
 import re
 import sys
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ A store keeps them that way below feature level 11, and still needs backups, che
 Those of a channel that is not in this store are only checked for damage.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container, Iterable
 

@@ -1,7 +1,5 @@
 """Sizes and durations as people write them: ``1GB``, ``64MiB``, ``7d``, ``1h 30m``."""
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 

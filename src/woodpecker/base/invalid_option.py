@@ -1,7 +1,5 @@
 """Turns the built-in error that an unusable option causes into one that names the option."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from reprlib import repr as brief

@@ -5,8 +5,6 @@ A server defines 600 such classes, and never calls most of those methods. The cl
 ordinary dataclasses, and the standard library still generates their methods.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import sys

@@ -5,8 +5,6 @@ rejects other input with the position of the error. Data that a log stores as by
 here.
 """
 
-from __future__ import annotations
-
 import codecs
 import unicodedata
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """``bench append``: throughput and latency of one writer, beside the limit of the back end."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace

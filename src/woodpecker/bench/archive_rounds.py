@@ -1,7 +1,5 @@
 """Starts servers whose archive works all the time, or never."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Times the requests of a client that adds no load, beside a busy server's other clients."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Iterator

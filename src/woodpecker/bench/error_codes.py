@@ -1,7 +1,5 @@
 """How the benchmarks' own Kafka clients report an error code."""
 
-from __future__ import annotations
-
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.wire.errors import Error
 

@@ -4,8 +4,6 @@ Run as ``python -m woodpecker.bench.fast_server DIRECTORY --port PORT``. Objects
 synced, conditions of overwriting are ignored: good for measuring clients, for nothing else.
 """
 
-from __future__ import annotations
-
 import socketserver
 from http import HTTPStatus
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The arithmetic of measuring: slices, percentiles, ratios of pairs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Prepares the log that the benchmarks of reading use."""
 
-from __future__ import annotations
-
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.target import Target
 from woodpecker.log.client import Client

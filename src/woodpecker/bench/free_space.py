@@ -1,7 +1,5 @@
 """Stops a benchmark before it fills the disk."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Awaitable

@@ -1,7 +1,5 @@
 """A Kafka client for groups and transactions, so light that one process can run thousands."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import time

@@ -4,8 +4,6 @@ All have one partition and ``acks=all``. Ours is on disk when it answers; Kafka 
 more with a sync for every batch.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager

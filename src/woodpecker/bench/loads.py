@@ -1,7 +1,5 @@
 """Loads on one writer: batches, submits, waiting tasks, a fixed rate. Each measures one slice."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

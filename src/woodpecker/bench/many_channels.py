@@ -1,7 +1,5 @@
 """Many channels: making them, and what they cost the process that serves them and the map that it pushes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -1,7 +1,5 @@
 """Membership in a Kafka group with the classic protocol, for all of the benchmarks' own clients."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """LogStore nodes for the time of a bench run, and what they use of the machine."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """``bench overview``: one log on three stores, beside Kafka, Pulsar and each store's own limit."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence

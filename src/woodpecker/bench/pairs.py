@@ -1,7 +1,5 @@
 """Ours and the limit in turn, so that both meet the same noise of the machine."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Random payloads: enough different ones that neither caches nor compression flatter anybody."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from itertools import chain, islice, repeat

@@ -1,7 +1,5 @@
 """A drawing of latency against load: one SVG file, made by hand, for any browser."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from html import escape

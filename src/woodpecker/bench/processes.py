@@ -1,7 +1,5 @@
 """Starting and ending the processes of a benchmark."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

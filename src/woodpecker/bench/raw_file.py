@@ -5,8 +5,6 @@ of block size and method counts. O_DSYNC writes go through the page cache, the o
 new blocks take, as those of a log that grows are, is measured beside it.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

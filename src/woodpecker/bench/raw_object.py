@@ -1,7 +1,5 @@
 """The limit of an object store: plain PUTs by the same SDK, settings and concurrency."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Coroutine, Mapping

@@ -5,8 +5,6 @@ throughput into blocks of the disk that are new, as those of a journal that grow
 blocks that were written before, as a journal writes zeros ahead of small writes.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

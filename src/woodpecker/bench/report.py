@@ -1,7 +1,5 @@
 """What a bench run found: rows of figures, as JSON and as lines for people."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -1,7 +1,5 @@
 """What a run asks of an object store, and what that costs: buckets are billed by the request."""
 
-from __future__ import annotations
-
 from collections import Counter as Tally
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Object stores that bench can start by itself, on loopback, for as long as the run lasts."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -5,8 +5,6 @@ method, whether the next block is received while one is written, whether the blo
 (``SyncedFile``). Then come blocks without any frame; each is answered with one byte once it is durable.
 """
 
-from __future__ import annotations
-
 import mmap
 import socket
 import struct

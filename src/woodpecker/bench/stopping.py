@@ -1,7 +1,5 @@
 """Ends a benchmark on SIGTERM in good order: first its servers, and then its scratch store."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -3,8 +3,6 @@
 The service is one process (``woodpecker up``); producer and consumer are in this one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """What carries messages from a producer to a consumer at the tail: channels, the log beneath them, NATS JetStream."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

@@ -4,8 +4,6 @@ Both sides use the asyncio API and end with the same Arrow table in memory. The 
 batched calls and msgspec, so it is as fast as a careful user would make it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

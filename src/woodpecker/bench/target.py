@@ -3,8 +3,6 @@
 Nothing that was there before is touched, and all of it is removed afterwards.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

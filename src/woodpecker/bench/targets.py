@@ -4,8 +4,6 @@ Each part runs in a process of its own. A process that has used gRPC cannot safe
 one part's memory and threads should not count in the next.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

@@ -7,8 +7,6 @@ Kafka answers a commit before it has written the markers, and makes the next tra
 them. Latency is therefore measured with a pause between transactions, and the rate without one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence

@@ -32,8 +32,6 @@ The functions of a replica run one at a time in a background thread, and cannot 
 result, in any thread.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

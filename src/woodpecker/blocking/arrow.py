@@ -1,7 +1,5 @@
 """What ``to_arrow`` returns in the blocking API. Importing this module does not import pyarrow."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Concatenate

@@ -1,7 +1,5 @@
 """The blocking form of a channel's replica."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker import blocking

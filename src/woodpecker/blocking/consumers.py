@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001  the asynchronous classes keep these calls from their users
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable

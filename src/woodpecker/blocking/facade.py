@@ -1,7 +1,5 @@
 """Parts of the blocking API: methods and handles that wait for another thread's loop."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Protocol, Self

@@ -1,7 +1,5 @@
 """Carries the calls of the blocking ``submit`` to the event loop, many with one wake-up."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine

@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001  the asynchronous readers keep these calls from their users
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import weakref

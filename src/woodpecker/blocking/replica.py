@@ -1,7 +1,5 @@
 """The blocking form of a replica, whose functions run in a thread of their own."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Runs the jobs of the blocking ``SharedSubscription.run`` outside the client's own thread."""
 
-from __future__ import annotations
-
 import contextvars
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor, as_completed

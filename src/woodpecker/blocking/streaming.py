@@ -9,8 +9,6 @@
 ``woodpecker.blocking`` describes how threads, futures and ``KeyboardInterrupt`` behave.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import threading

@@ -4,8 +4,6 @@
 module a function ``add_to(app)`` and add a row here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from importlib import import_module
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """``woodpecker config explain``."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import urlsplit, urlunsplit
 

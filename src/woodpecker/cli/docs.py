@@ -1,7 +1,5 @@
 """``woodpecker docs``, which shows the manual of the installed version."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The entry point of a member's journal process, which ``server/roles/journal_child.py`` starts."""
 
-from __future__ import annotations
-
 import os
 import sys
 

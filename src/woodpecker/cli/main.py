@@ -3,8 +3,6 @@
 Every invocation imports this module, so it imports as little as possible.
 """
 
-from __future__ import annotations
-
 import gc
 import io
 import logging

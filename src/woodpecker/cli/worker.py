@@ -1,7 +1,5 @@
 """The entry point of a worker's process, which ``server/roles/workers.py`` starts."""
 
-from __future__ import annotations
-
 import sys
 
 from woodpecker.cli.common.child import serve_as_child

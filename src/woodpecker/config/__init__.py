@@ -6,8 +6,6 @@ options that ``log create`` gives to new logs, table ``[logstore]`` (``WOODPECKE
 ``logstore serve`` needs, table ``[streaming]`` what coordinators and streaming nodes do. The library itself reads none of this, but for secrets (``_OF_OTHERS``).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

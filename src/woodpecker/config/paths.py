@@ -1,7 +1,5 @@
 """Settings that name a file or directory: what they are relative to, and which ones are mistakes."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

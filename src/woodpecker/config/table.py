@@ -1,7 +1,5 @@
 """The table of all settings, with their defaults, units and bounds."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.manifest import Options
 from woodpecker.log.rules.options import BOUNDS, Bound

@@ -1,7 +1,5 @@
 """Puts together the back end that the request handlers of one member work with."""
 
-from __future__ import annotations
-
 import functools
 import math
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """The record batches that request handlers give to a partition, and those that they fetch from it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import field

@@ -1,7 +1,5 @@
 """The settings of one broker, and the names that they have in Kafka. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The context that request handlers get, and the interface through which they find brokers."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Routes each Kafka request but Produce to its handler, once the client has logged in."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Serves Kafka's protocol on the loopback interface for a service that runs inside a program."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import AsyncExitStack

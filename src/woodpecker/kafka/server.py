@@ -1,7 +1,5 @@
 """Listens for Kafka clients, and parses the listener addresses given with ``--kafka``."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

@@ -1,7 +1,5 @@
 """The client that creates, opens, lists and deletes the logs of one store."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Self

@@ -1,7 +1,5 @@
 """Creates a log whose seqs continue those of another, for a split or a restored channel."""
 
-from __future__ import annotations
-
 from woodpecker.log.environment import Environment
 from woodpecker.log.handle import Log
 from woodpecker.log.integrity.notes import note_import

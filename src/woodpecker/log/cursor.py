@@ -6,8 +6,6 @@ reads the cursors. So at least one of the two sees the other. A move back also c
 before the write, so that nobody relies on a position that is about to be reverted.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Builds the result of ``log.describe()``."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from woodpecker.base.lazy_dataclasses import dataclass

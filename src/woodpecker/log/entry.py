@@ -1,7 +1,5 @@
 """The entry type, which users append and readers return."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, Self
 

@@ -3,8 +3,6 @@
 ``app/client.py`` builds it. Nothing here picks an adapter.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import field

@@ -1,7 +1,5 @@
 """The handle through which users write, read and maintain one log."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING

@@ -6,8 +6,6 @@ Objects are immutable, so a writer that was paused cannot overwrite what its suc
 version needs a new name.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from contextlib import suppress
 from typing import Literal

@@ -1,7 +1,5 @@
 """Finds the stores that hold a log's manifest, pages and segments."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Protocol

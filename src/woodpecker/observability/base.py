@@ -5,8 +5,6 @@ that out when ``observer is SILENT``. Names are constants of ``names.py``; label
 values (store operation, kind of segment), never a log's name or a seq.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol
 

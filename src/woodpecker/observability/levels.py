@@ -1,7 +1,5 @@
 """Gauges that show the sum of what many parts of one client contribute."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.observability.base import Observer

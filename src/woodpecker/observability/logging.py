@@ -4,8 +4,6 @@ The library prints nothing and sets up no handler but a ``NullHandler``: what is
 which form is the application's decision.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final

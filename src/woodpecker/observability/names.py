@@ -4,8 +4,6 @@ This is the full list; docs/reference/metrics.md names the important ones. A nam
 pass; its value is what shows up outside (Prometheus puts ``woodpecker_`` before it).
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Self
 

@@ -3,8 +3,6 @@
 Only the API is used: without an SDK set up by the application everything is a no-op.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 

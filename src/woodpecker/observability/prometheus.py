@@ -4,8 +4,6 @@ Counters, gauges and histograms of ``names.py`` as ``woodpecker_*``; each event 
 ``woodpecker_events_total{event=}``. Labels that a name does not declare are an error of ours.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 

@@ -1,7 +1,5 @@
 """Rate-limited logging of refused clients."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Hashable
 

@@ -1,7 +1,5 @@
 """Requests to a store, counted by operation and result, and timed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Binds a metric to its labels once, for the few series that are reported with every block."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from woodpecker.observability.base import Observer

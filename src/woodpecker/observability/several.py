@@ -1,7 +1,5 @@
 """Several observers as one: log lines and metrics at once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 

@@ -3,8 +3,6 @@
 ``warnings.warn`` does not suit them, because a filter can turn it into an exception.
 """
 
-from __future__ import annotations
-
 import logging
 
 

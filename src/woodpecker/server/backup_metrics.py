@@ -1,7 +1,5 @@
 """The metric of the age of the store's last backup."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

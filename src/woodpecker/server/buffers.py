@@ -1,7 +1,5 @@
 """Keeps the process's pool of buffers inside the budget of memory, and empties it when idle."""
 
-from __future__ import annotations
-
 from woodpecker.base.host.buffer_pool import BUFFERS, LIBRARY_LIMIT_BYTES, BufferPool
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.node.memory import MemoryBudget

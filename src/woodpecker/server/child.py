@@ -5,8 +5,6 @@ The child gets its settings as one line on standard input, and answers with a ``
 Ctrl-C and systemd signal all processes at once, while they have to stop in order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The metrics of the file systems on which a process stores data."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Pages of metrics put together, in Prometheus' text format: there each family may stand only once."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

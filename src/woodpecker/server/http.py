@@ -8,8 +8,6 @@ Made of the standard library's server, which speaks HTTP/1.1 well enough for pro
 need no login, and ``process.py`` decides what metrics and status show without one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import logging

@@ -1,7 +1,5 @@
 """TLS for the connections that ``http.py`` accepts, each of which has a thread of its own."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -3,8 +3,6 @@
 ``streaming/core/memory.py`` divides the budget.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The metrics whose labels name topics, consumer groups, subscriptions and replicas."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric

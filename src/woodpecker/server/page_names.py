@@ -4,8 +4,6 @@ Probes and many scrapers cannot log in. A name is therefore replaced by a pseudo
 stays, so that alerts still fire for a single topic.
 """
 
-from __future__ import annotations
-
 import hmac
 import re
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """Measures the pauses of a server's event loop, and keeps those of garbage collection short."""
 
-from __future__ import annotations
-
 import gc
 import sys
 

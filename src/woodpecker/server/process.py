@@ -5,8 +5,6 @@ A role is one thing that the process serves, and each has a file in ``roles/``. 
 ``Role`` and pass it to a ``Process``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

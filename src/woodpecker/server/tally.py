@@ -1,7 +1,5 @@
 """Logs a server's events and counts its metrics cheaply."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Sequence

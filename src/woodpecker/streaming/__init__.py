@@ -4,8 +4,6 @@ The public names of its clients, and nothing else. They are loaded when first us
 part of the service does not load the whole.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ The coordinator runs this for a log of its own store, and a client for any other
 ``core/replicas/adoption.py`` has the rules, and ``coordinator/replicas/adopting.py`` the other side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any

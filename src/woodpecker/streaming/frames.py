@@ -5,8 +5,6 @@ messages of ``woodpecker.streaming.v1`` and back. Unary requests are in ``reques
 The frames that every message needs are a ``Struct``, which is built much faster than a dataclass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import Struct

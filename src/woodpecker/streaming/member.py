@@ -1,7 +1,5 @@
 """Assembles one member of a streaming service from its roles."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ As Python objects, a property takes about 150 bytes, and a transaction may have 
 therefore kept packed, and only those of one step exist as objects.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, chain, repeat

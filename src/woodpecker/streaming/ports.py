@@ -4,8 +4,6 @@ A server serves objects that implement some of ``AssignmentServer``, ``HandlerSe
 one process may serve all at one address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar

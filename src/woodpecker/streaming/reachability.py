@@ -4,8 +4,6 @@ Each probe names the feature level of its sender. A coordinator on standby probe
 second, so that one can tell which standbys are alive and too old, without any request to the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Settings of the streaming service; ``woodpecker config explain`` shows those that can be set. Fields say their units."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.costs import is_billed
 

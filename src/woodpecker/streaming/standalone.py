@@ -1,7 +1,5 @@
 """A whole streaming service inside this process, which needs no server, port or extra package."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING, Self
 

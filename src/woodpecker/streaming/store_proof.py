@@ -6,8 +6,6 @@ each process is a question that only one with our store can answer (``log/rules/
 stream or call has failed, for another process may be there since.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -5,8 +5,6 @@ marked message, because readers must be able to get past it. All readers must ag
 message is delivered before the whole batch has been validated.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

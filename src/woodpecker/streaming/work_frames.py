@@ -4,8 +4,6 @@ A worker here is one program's connection to the queue of one partition. Message
 offsets. docs/reference/other-languages.md describes the conversation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import Struct

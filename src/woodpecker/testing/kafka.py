@@ -1,7 +1,5 @@
 """A Kafka broker for tests, which runs in a child process and keeps its data in memory."""
 
-from __future__ import annotations
-
 import logging
 import math
 import weakref

@@ -4,8 +4,6 @@ pytest loads this module in every run once the package is installed, so it impor
 Woodpecker until a test asks for a fixture, or the configuration has a fixed port.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sized
 from typing import TYPE_CHECKING, Any, NoReturn
 

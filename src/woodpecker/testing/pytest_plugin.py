@@ -4,8 +4,6 @@ Say ``pytest_plugins = ["woodpecker.testing.pytest_plugin"]`` in your top ``conf
 says how to run it again: ``pytest <test> --woodpecker-seed 17`` runs that one and prints its trace.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ nothing can ever happen again, so it raises ``Hang`` with the names of the tasks
 code without threads, sockets and files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import random

@@ -1,7 +1,5 @@
 """A log with 100 TB opens within its memory, takes writes and is split. Times are not judged."""
 
-from __future__ import annotations
-
 import sys
 from argparse import Namespace
 

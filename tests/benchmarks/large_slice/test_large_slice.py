@@ -1,7 +1,5 @@
 """A slice of a gigabyte and a log of 100 TB can be read and copied in bounded memory."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """A member survives each load under a real limit on its memory."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

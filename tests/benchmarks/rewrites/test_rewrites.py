@@ -1,7 +1,5 @@
 """Pins how often a log writes each byte, and how many slices it has."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A real consumer that commits after each message keeps its partitions on a distant bucket."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -4,8 +4,6 @@ On a bucket, these round trips cost far more than bytecodes, so a new request or
 here. ``python -m benchmarks.round_trips`` checks the resulting waits of real clients.
 """
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

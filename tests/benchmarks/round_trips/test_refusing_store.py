@@ -1,7 +1,5 @@
 """No Kafka request and no native call is blamed for a store that refuses the server."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """The rule for short disks adds no work on a large disk."""
 
-from __future__ import annotations
-
 import pytest
 from benchmarks.store_work.counting import count_work
 

@@ -1,7 +1,5 @@
 """The values of the choice "access"."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The values of the choice "backup"."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.combinations.day.feature import Feature

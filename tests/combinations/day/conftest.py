@@ -1,7 +1,5 @@
 """The fixture that makes a day of a case."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack
 

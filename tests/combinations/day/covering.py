@@ -1,7 +1,5 @@
 """Picks few cases from a table of choices, so that every possible pair of values occurs in one."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

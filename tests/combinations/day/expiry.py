@@ -1,7 +1,5 @@
 """Days on which everything is archived at once, and retention really frees space."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import secrets

@@ -1,7 +1,5 @@
 """What a value of the table can add to the day."""
 
-from __future__ import annotations
-
 
 class Feature:
     """A value that only adds ``flags`` to ``woodpecker up``. Subclasses override the hooks."""

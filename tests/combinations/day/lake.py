@@ -1,7 +1,5 @@
 """The Iceberg table that the day's user fills from the topic, with a catalog in SQLite."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from tests.combinations.day.clients.cli import CliClient

@@ -1,7 +1,5 @@
 """The value "small_budget" of the choice "memory"."""
 
-from __future__ import annotations
-
 import os
 import re
 

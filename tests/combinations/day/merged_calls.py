@@ -1,7 +1,5 @@
 """The value "merged" of the choice "calls"."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """The three ways to keep a position in the topic, each with the messages that it has yet to read."""
 
-from __future__ import annotations
-
 from tests.combinations.day.clients.python import BlockingClient
 from tests.combinations.day.topics import NEIGHBOUR, TOPIC
 

@@ -1,7 +1,5 @@
 """The value of the choice "state" that adds a database: a channel with barriers and replicas."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import contextmanager

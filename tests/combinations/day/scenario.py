@@ -17,8 +17,6 @@ and that every reported lag is exact. After the larger changes, it also copies t
 Iceberg table (``lake.py``). ``table.py`` lists what varies between runs.
 """
 
-from __future__ import annotations
-
 import copy
 import itertools
 import os

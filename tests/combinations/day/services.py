@@ -1,7 +1,5 @@
 """The values of the choice "service": the processes of ``woodpecker up`` that serve one store."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A day that begins with a single log, which is split while the consumers are partway through it."""
 
-from __future__ import annotations
-
 from tests.combinations.day.feature import Feature
 from tests.combinations.day.topics import NEIGHBOUR, TOPIC
 

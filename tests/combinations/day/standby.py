@@ -1,7 +1,5 @@
 """The step that mirrors the day's topics to a second service, and promotes them twice."""
 
-from __future__ import annotations
-
 from tests.combinations.day.clients.cli import CliClient
 from tests.combinations.day.clients.kafka import KafkaClient
 from tests.combinations.day.positions import Group

@@ -1,7 +1,5 @@
 """The values of the choice "store"."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import uuid

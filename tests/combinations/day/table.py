@@ -23,8 +23,6 @@ OAuth, slowed producers and a short disk are not in the table. They have cases o
 release suite (``test_oauth.py``, ``test_slowed.py``, ``test_short_disk.py``).
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.combinations.day.access import Quota, Secret, UsersWithTls

@@ -1,7 +1,5 @@
 """A deleted topic returns to three busy members with users, although its restore is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

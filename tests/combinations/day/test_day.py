@@ -1,7 +1,5 @@
 """A user's whole day with every pair of values of the table. CI runs the first case."""
 
-from __future__ import annotations
-
 import pytest
 from tests.combinations.day.scenario import live
 from tests.combinations.day.table import CASES, name_of

@@ -1,7 +1,5 @@
 """A user's whole day with OAuth tokens. In the table, this value would add many cases."""
 
-from __future__ import annotations
-
 import pytest
 from tests.combinations.day.access import OAuth, OAuthGroups
 from tests.combinations.day.scenario import live

@@ -1,7 +1,5 @@
 """A user's whole day on a short disk. Only directories have one, so it is not in the table."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

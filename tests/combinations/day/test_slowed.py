@@ -1,7 +1,5 @@
 """A user's whole day while producers are slowed. In the table, this value would add many cases."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The cases cover what the table asks for, and every step has a client that does it."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

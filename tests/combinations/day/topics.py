@@ -1,7 +1,5 @@
 """The values of the choice "topic"."""
 
-from __future__ import annotations
-
 import pytest
 from tests.combinations.day.clients.base import Refused
 from tests.combinations.day.feature import Feature

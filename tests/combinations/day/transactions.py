@@ -1,7 +1,5 @@
 """The value of the choice "topic" that adds Kafka's transactions."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

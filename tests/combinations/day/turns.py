@@ -1,7 +1,5 @@
 """The value "full" of the choice "process"."""
 
-from __future__ import annotations
-
 import re
 
 from tests.combinations.day.feature import Feature

@@ -8,8 +8,6 @@
 6. No block is spaced in a cluster that has not shrunk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import defaultdict

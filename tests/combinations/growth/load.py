@@ -1,7 +1,5 @@
 """Four applications that keep running while a cluster grows, and the checks of what they saw."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Members come and go with no operator. ``elastic.py`` checks the invariants meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

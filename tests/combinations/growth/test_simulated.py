@@ -1,7 +1,5 @@
 """One member grows to three on virtual time, and members are killed after a step of the split."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -31,8 +31,6 @@ network or the store are left to the simulators.
 
 # ruff: noqa: T201  this is a command
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

@@ -1,7 +1,5 @@
 """The steps that change the channel, let time pass, or disturb the service."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from contextlib import suppress

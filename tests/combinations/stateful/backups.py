@@ -1,7 +1,5 @@
 """A backup under load. ``with_busy_backup`` puts it among the steps of a seed."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Kafka transactions in quick succession, of which the second has spare participants."""
 
-from __future__ import annotations
-
 from tests.combinations.stateful.administration import AddPartition, Restart
 from tests.combinations.stateful.kafka_client import TRANSACTIONAL_ID
 from tests.combinations.stateful.reference import ABORTED, COMMITTED, MARKER, OPEN, Entry

@@ -1,7 +1,5 @@
 """The service under test: the simulator's members on virtual time, and a console for them."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

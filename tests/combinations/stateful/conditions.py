@@ -1,7 +1,5 @@
 """The step that writes with conditions. All readers then check that refused calls left no trace."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

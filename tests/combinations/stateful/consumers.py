@@ -1,7 +1,5 @@
 """An open subscription, worker or ``consume``, whose every delivery is checked."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.combinations.stateful.reference import Row, require

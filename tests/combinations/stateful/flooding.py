@@ -1,7 +1,5 @@
 """More calls at once than a producer can have in flight, so that they share batches [C901]."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace

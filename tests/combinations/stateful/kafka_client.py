@@ -1,7 +1,5 @@
 """The requests that the steps send over Kafka's protocol."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import struct

@@ -1,7 +1,5 @@
 """An Iceberg table in memory, for sinks that run on virtual time and without pyiceberg."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

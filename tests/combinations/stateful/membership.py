@@ -1,7 +1,5 @@
 """The steps in which the cluster moves its logs by itself."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.combinations.stateful.administration import note_leader_change

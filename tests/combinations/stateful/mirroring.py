@@ -1,7 +1,5 @@
 """The steps of a mirror's copier. ``with_mirror`` puts them among the steps of a seed."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The steps that put back earlier metadata and repair the store. The reference stays as it is."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.combinations.stateful.administration import note_leader_change

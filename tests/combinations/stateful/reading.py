@@ -1,7 +1,5 @@
 """The readers that change nothing. Each one must agree exactly with the reference."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.combinations.stateful.kafka_client import GROUP_ID, LATEST

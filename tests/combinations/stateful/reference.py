@@ -5,8 +5,6 @@ compaction, so it marks the messages that they may remove. ``Channel.accept`` ch
 sees against those marks. From then on, every other reader must see exactly the same.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The steps of replicas. ``with_replicas`` puts them among the steps of a seed."""
 
-from __future__ import annotations
-
 import pickle
 from contextlib import AsyncExitStack, suppress
 

@@ -1,7 +1,5 @@
 """Draws the steps of a seed, runs them, and shrinks a failure to a few steps."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

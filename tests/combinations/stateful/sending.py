@@ -1,7 +1,5 @@
 """The steps that write messages."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

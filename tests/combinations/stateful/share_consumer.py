@@ -1,7 +1,5 @@
 """A member of a Kafka share group, which works on the queue of the same name."""
 
-from __future__ import annotations
-
 import itertools
 
 from tests.combinations.stateful.reference import Row, require

@@ -1,7 +1,5 @@
 """The steps of Iceberg sinks. ``with_sinks`` puts them among the steps of a seed."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 

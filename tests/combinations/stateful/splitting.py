@@ -1,7 +1,5 @@
 """The steps that split logs. ``with_splits`` puts them among the steps of a seed."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.combinations.stateful.administration import RETRIED, Restart, note_leader_change

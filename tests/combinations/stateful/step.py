@@ -1,7 +1,5 @@
 """How a step is declared, drawn at random, printed and parsed."""
 
-from __future__ import annotations
-
 import ast
 from dataclasses import dataclass, field, fields, replace
 

@@ -1,7 +1,5 @@
 """The steps of readers that have a position: subscriptions, queues, a group and a bookmark."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The state of one run: the service, the application's clients, and the reference."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil

@@ -1,7 +1,5 @@
 """Access rules with ACLs and a password, which feature level 5 adds, and with level 6's quota."""
 
-from __future__ import annotations
-
 from woodpecker.base.security.scram import StoredKey
 from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
 from woodpecker.streaming.core.access.grants import Grant, Password, Quota, Right, Rules, User

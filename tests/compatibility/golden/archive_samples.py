@@ -1,7 +1,5 @@
 """Values behind the golden files of the archive: a slice with an entry of each kind, and its records."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.codec import records, slices
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core.archive.records import (

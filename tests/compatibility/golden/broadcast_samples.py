@@ -1,7 +1,5 @@
 """What feature level 10 stores of broadcasts."""
 
-from __future__ import annotations
-
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.streaming.codec.broadcast_origin import origin_in, with_origin
 from woodpecker.streaming.core.broadcast_origin import BroadcastOrigin

@@ -1,7 +1,5 @@
 """The snapshot of channel records, the defaults of topics, and the records of backups and restores."""
 
-from __future__ import annotations
-
 from woodpecker.log.formats.records import RestoreRecord
 from woodpecker.streaming.core.backup.adoption import RestoredLog, Stage
 from woodpecker.streaming.core.backup.cut import CutRecord, CutState

@@ -1,7 +1,5 @@
 """What feature level 11 stores of conditional writes."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.write.admission import Admit, data_meta, meta_of

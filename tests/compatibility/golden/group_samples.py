@@ -1,7 +1,5 @@
 """The records of groups that use Kafka's consumer protocol."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.batch_meta import StreamColumn
 from woodpecker.streaming.core.groups.members import GroupMember, RemoveMember, SetMember
 

@@ -1,7 +1,5 @@
 """What feature level 11 stores of the holds of replicas."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.tables.holds import ChangeHold

@@ -4,14 +4,13 @@
 of it that the user docs show. ``interface.json`` is the record of commit 3666d85c.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import json
 import pkgutil
 import re
 import sys
+from annotationlib import Format
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +28,7 @@ MODULES = (
 def parameters(function: Any) -> list[list[Any]] | None:
     """Name, kind and whether it may be left out; None: no function of Python's."""
     try:
-        found = inspect.signature(function).parameters.values()
+        found = inspect.signature(function, annotation_format=Format.STRING).parameters.values()
     except TypeError, ValueError:
         return None
     return [

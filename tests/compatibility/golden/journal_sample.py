@@ -1,7 +1,5 @@
 """A journal file of a LogStore node with one record of each kind, in two groups."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from woodpecker.log.formats.journal import (

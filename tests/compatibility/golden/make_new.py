@@ -3,8 +3,6 @@
 Run from the root of the repository: PYTHONPATH=src:. python tests/compatibility/golden/make_new.py
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.compatibility.golden.samples import BINARY, JSON

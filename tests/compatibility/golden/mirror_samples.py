@@ -1,7 +1,5 @@
 """The records that store mirrors, and what feature level 6 adds for reverting a promotion."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed

@@ -1,7 +1,5 @@
 """A fold of feature level 6 with a group that has moved here, and still has two copied offsets."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed

@@ -1,7 +1,5 @@
 """What feature level 11 stores of the contents of a snapshot."""
 
-from __future__ import annotations
-
 from woodpecker.log.formats.records import digest_of
 from woodpecker.log.formats.snapshot_index import encode_index, encode_root, hash_of, hashes_of
 from woodpecker.log.rules.snapshot_parts import Index, IndexedFile, Packer, Root, SnapshotObject

@@ -1,7 +1,5 @@
 """The records of work queues, and a checkpoint of format 4."""
 
-from __future__ import annotations
-
 from tests.compatibility.golden import share_samples
 
 from woodpecker.streaming.core.batch_meta import Create, StreamColumn, Term

@@ -3,8 +3,6 @@
 Values never change once their file is checked in: a new case gets a new name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 

@@ -1,7 +1,5 @@
 """The records of share groups."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.batch_meta import StreamColumn
 from woodpecker.streaming.core.groups.share import (
     CreateShareGroup,

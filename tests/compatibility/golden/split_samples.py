@@ -1,7 +1,5 @@
 """The records of feature level 5 that store splits."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.archive.records import (
     ArchiveObject,
     ChangeArchives,

@@ -1,7 +1,5 @@
 """The records of feature level 5 that say where the removed messages of a channel end."""
 
-from __future__ import annotations
-
 from msgspec import structs
 from tests.compatibility.golden.archive_samples import SLICE
 

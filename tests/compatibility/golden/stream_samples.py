@@ -1,7 +1,5 @@
 """Values behind the golden files of the streaming service: a column of each kind, a checkpoint with every table."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.codec.column import decode_column, encode_column
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,

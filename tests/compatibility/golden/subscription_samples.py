@@ -1,7 +1,5 @@
 """The records and the checkpoint of feature level 5 that store ordinary subscriptions."""
 
-from __future__ import annotations
-
 from tests.compatibility.golden import mirror_samples
 
 from woodpecker.streaming.core.batch_meta import Body, Create, ExactCut, StreamColumn, Term

@@ -1,7 +1,5 @@
 """The names that stores and backups use where case is ignored stay readable."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.base.host.file_names import file_for, mark_case, unmark_case

@@ -1,7 +1,5 @@
 """Format 1 stays readable for ever: bytes checked in once are decoded to the values they stand for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import asdict
 from functools import partial

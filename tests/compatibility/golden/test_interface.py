@@ -4,8 +4,6 @@ A break is deliberate if a row of the changelog's table of upgrade steps names i
 row must name its function or class too.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import pickle

@@ -1,7 +1,5 @@
 """The records of Kafka's transactions, and a checkpoint that holds their tables."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.batch_meta import Create, Term, TxnRecords
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.txn import records as txn

@@ -4,8 +4,6 @@ Windows can start neither a server nor SeaweedFS, so ``PORTABLE_SERVER`` and ``P
 may give the address and the URL of running ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

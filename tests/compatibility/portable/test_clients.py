@@ -1,7 +1,5 @@
 """What works on every system: streaming clients, client commands, and logs outside directories."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

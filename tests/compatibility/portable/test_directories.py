@@ -1,7 +1,5 @@
 """Stores in a directory, on whatever file system holds the temporary files."""
 
-from __future__ import annotations
-
 from tests.compatibility.portable.test_names import NAMES, check_logs, write_logs
 
 import woodpecker as wp

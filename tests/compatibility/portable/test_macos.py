@@ -1,7 +1,5 @@
 """macOS acknowledges only after F_FULLFSYNC, and refuses what needs Linux."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

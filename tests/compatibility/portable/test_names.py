@@ -1,7 +1,5 @@
 """Names that a file system may confuse stay apart."""
 
-from __future__ import annotations
-
 import woodpecker as wp
 from woodpecker.tools.backup import back_up, restore
 

@@ -1,7 +1,5 @@
 """What Windows cannot run is refused in one sentence, before anything is written."""
 
-from __future__ import annotations
-
 import pytest
 
 import woodpecker as wp

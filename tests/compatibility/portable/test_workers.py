@@ -1,7 +1,5 @@
 """``run(processes=N)`` on every system, with jobs that crash, hang and lose their worker."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """What a store holds, as plain values that two versions can compare. Public names of the first version only."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The stores of earlier versions read the same after their history was archived and trimmed."""
 
-from __future__ import annotations
-
 import asyncio
 import tarfile
 from contextlib import nullcontext

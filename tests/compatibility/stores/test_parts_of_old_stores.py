@@ -1,7 +1,5 @@
 """A channel comes back alone from the backup of a store at any feature level."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from pathlib import Path

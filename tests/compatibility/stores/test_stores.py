@@ -1,7 +1,5 @@
 """Stores that earlier versions wrote open whole, and go on. ``write_store.py`` made them with those versions."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

@@ -8,8 +8,6 @@ The archive holds ``local`` (a directory store with logs, channels and an export
 nodes of ``woodpecker dev cluster``) and ``contents.json``: what that version itself read from them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Everything in this directory runs on uvloop, as nodes do where it is installed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The suite of transports where sockets are uvloop's."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

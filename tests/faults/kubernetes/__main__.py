@@ -1,7 +1,5 @@
 """Keeps the rig's own cluster running until it is interrupted, so that many runs can share it."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Calls Kubernetes through one ``kubectl proxy``, because polling with commands costs too much."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The chart's autoscaler leaves a light load alone, and adds a member on each of its signals."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """The chart meets what a company's cluster has: policies, a private bucket and other releases."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import time

@@ -1,7 +1,5 @@
 """The JSON file that ``--cluster`` names. The rig writes one for its own cluster too."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

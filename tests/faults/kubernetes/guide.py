@@ -1,7 +1,5 @@
 """Follows the guide to Kubernetes in mode quorum, while every kind of client is at work."""
 
-from __future__ import annotations
-
 import base64
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Registers scenarios that run on Kubernetes: the one that ``--cluster`` names, or a new one."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

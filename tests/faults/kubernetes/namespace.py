@@ -1,7 +1,5 @@
 """A namespace that a scenario has to itself, with a shell in it and the logs of all its pods."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

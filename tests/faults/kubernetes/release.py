@@ -1,7 +1,5 @@
 """The Helm release ``woodpecker``, which is installed and changed by the guide's own commands."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import shlex

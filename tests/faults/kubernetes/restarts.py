@@ -1,7 +1,5 @@
 """Measures how long rolling restarts pause Kafka's clients, with the chart's and their defaults."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

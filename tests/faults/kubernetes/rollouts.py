@@ -1,7 +1,5 @@
 """A rollout with a mistake stops at its first pod, and ``helm rollback`` repairs it."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import secrets

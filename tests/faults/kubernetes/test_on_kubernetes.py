@@ -1,7 +1,5 @@
 """Runs the scenarios on one shared cluster, without judging their pauses."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

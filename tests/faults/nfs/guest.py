@@ -4,8 +4,6 @@
 12 on x86-64.
 """
 
-from __future__ import annotations
-
 import compileall
 import functools
 import os

@@ -1,7 +1,5 @@
 """The kernel's NFS server, and machines that mount its share. These work only inside the guest."""
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import itertools

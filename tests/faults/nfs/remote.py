@@ -1,7 +1,5 @@
 """Calls functions in a forked process. Results that are not plain data stay there, behind a proxy."""
 
-from __future__ import annotations
-
 import multiprocessing
 import operator
 import os

@@ -1,7 +1,5 @@
 """A cluster whose members are machines in the guest, with default mounts of one share."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@ The members run in network namespaces, which need root. The command also fails i
 for more than 45 seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Runs ``woodpecker`` with a wall clock that each ``JUMP`` signal moves ahead or back again."""
 
-from __future__ import annotations
-
 import signal
 import time
 

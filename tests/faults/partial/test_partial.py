@@ -1,7 +1,5 @@
 """Runs this folder's scenarios without judging their pauses: one in CI, and all before a release."""
 
-from __future__ import annotations
-
 import pytest
 from tests.faults.kit import play
 from tests.faults.partial.scenarios import BEARABLE, LINKS, OUTAGES, TROUBLES

@@ -1,7 +1,5 @@
 """Three members on hosts of their own, each with its own way to the bucket, and their verdicts."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

@@ -1,7 +1,5 @@
 """Shows that a cut loses what was not synced. Otherwise the other scenarios would prove nothing."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A real file system on a loop device, on top of the drive of ``drive.py``."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

@@ -9,8 +9,6 @@ When it is unmounted, it takes back the cached writes as ``LOSS`` says, and prin
 that has changed.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

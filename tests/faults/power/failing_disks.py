@@ -1,7 +1,5 @@
 """Scenarios in which a disk fails while its processes keep running."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.faults.power.machine import SETTINGS, on_a_machine

@@ -1,7 +1,5 @@
 """Cuts the power, and kills a server, while large objects are written past the page cache."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import count

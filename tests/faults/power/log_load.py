@@ -4,8 +4,6 @@ The rig's own clients need a server. As in their history, a kind of row that end
 attempt, and the others note acknowledgements.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -6,8 +6,6 @@ stops the drives, which then lose, tear or keep their unflushed writes, and chan
 histories and logs are on another disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

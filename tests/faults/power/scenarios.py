@@ -1,7 +1,5 @@
 """Scenarios that cut the power, and compare what is left with what was acknowledged."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 

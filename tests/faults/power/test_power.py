@@ -1,7 +1,5 @@
 """CI cuts the power under a log, a server, a quorum and large objects. A release runs the rest."""
 
-from __future__ import annotations
-
 import pytest
 from tests.faults.kit import play
 from tests.faults.power.machine import PACKAGES, why_not

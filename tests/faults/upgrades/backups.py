@@ -1,7 +1,5 @@
 """Takes backups while the load runs, and checks what they restore."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import replace
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Starts on a stopped cluster of 81fc9c8, which had no archive. Its history becomes cheap to read."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

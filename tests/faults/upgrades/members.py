@@ -1,7 +1,5 @@
 """Upgrades a cluster of the previous release member by member."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

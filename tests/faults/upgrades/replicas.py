@@ -4,8 +4,6 @@ Both versions write and read one shared channel, which gets the barriers. A repl
 saves and trims another one, until the service adopts its snapshots. A new one then does the same.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

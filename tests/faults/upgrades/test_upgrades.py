@@ -1,7 +1,5 @@
 """Runs this folder's scenarios: one rolling upgrade in CI, and all before a release."""
 
-from __future__ import annotations
-
 import pytest
 from tests.faults.kit import play
 from tests.integration.released_kit import NEWEST

@@ -1,7 +1,5 @@
 """A service with one user for each permission, and clients of each protocol that log in as these users."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from base64 import b64encode

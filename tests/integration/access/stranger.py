@@ -4,8 +4,6 @@ It is a program, because it runs in a network namespace of its own. Its argument
 ``[protocol, host, port]``. It prints, for each of them, whether each request was served.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

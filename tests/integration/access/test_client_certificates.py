@@ -1,7 +1,5 @@
 """With ``--tls-ca``, each port says or enforces whether clients need a certificate."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Who may talk to a cluster, and how: secrets, TLS, etcd, clients without rights on the bucket."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

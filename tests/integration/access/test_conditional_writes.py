@@ -1,7 +1,5 @@
 """Conditional writes and their refusals, over the real transports of a secured service."""
 
-from __future__ import annotations
-
 import pytest
 import pytest_asyncio
 from tests.integration.access.access_kit import PAYLOAD, TOPIC, Secured

@@ -1,7 +1,5 @@
 """Consumer groups on a service with users: commands, the console, Kafka's protocol and the audit trail."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from urllib.parse import urlsplit

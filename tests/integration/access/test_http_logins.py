@@ -1,7 +1,5 @@
 """What the HTTP port shows with and without a login, and after one has ended."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 

@@ -1,7 +1,5 @@
 """The secret, a user's key and the certificates change while programs run: no call fails."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

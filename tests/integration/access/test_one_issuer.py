@@ -1,7 +1,5 @@
 """With one issuer, no combination of claims admits anybody but a stored user."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

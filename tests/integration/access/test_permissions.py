@@ -4,8 +4,6 @@ A new request, stream or route fails ``test_the_table_is_complete`` until it has
 their own: they use these protocols, or the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 from contextlib import asynccontextmanager

@@ -5,8 +5,6 @@ those that the kernel lists, and the requests those that the code has. A new por
 this test until it is listed here, or in the table of ``test_permissions.py``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

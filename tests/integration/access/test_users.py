@@ -1,7 +1,5 @@
 """Users of a service in its own process: what each may see and do, and how soon a change counts."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

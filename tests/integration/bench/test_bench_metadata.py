@@ -1,7 +1,5 @@
 """``bench`` keeps its metadata where ``--metadata`` says, or refuses the option by name."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.cli.kit import Cli
 

@@ -1,7 +1,5 @@
 """``bench overview`` prints one Markdown table, and names what it could not measure."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

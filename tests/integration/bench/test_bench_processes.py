@@ -1,7 +1,5 @@
 """A benchmark removes a server's directory, so nothing of that server may still run by then."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import AsyncExitStack, suppress

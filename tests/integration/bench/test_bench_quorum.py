@@ -1,7 +1,5 @@
 """Tiny bench runs of kind quorum: real nodes, real sinks, nothing left behind."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

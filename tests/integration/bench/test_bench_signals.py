@@ -1,7 +1,5 @@
 """On SIGTERM, a benchmark ends its servers and removes its scratch store."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

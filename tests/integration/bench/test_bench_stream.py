@@ -1,7 +1,5 @@
 """``bench stream``: every row is there, in a run too short to say anything about speed."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.bench import stream

@@ -1,7 +1,5 @@
 """An archive on real files: in two storages, under an old backup program, and after a lost buffer."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from contextlib import asynccontextmanager

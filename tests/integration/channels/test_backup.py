@@ -1,7 +1,5 @@
 """A store with channels is backed up while it is written to, and goes on from there elsewhere."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

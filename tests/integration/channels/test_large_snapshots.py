@@ -1,7 +1,5 @@
 """A state of several objects goes through a service that runs in the node's own process."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import threading

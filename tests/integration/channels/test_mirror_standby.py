@@ -1,7 +1,5 @@
 """``woodpecker mirror`` between two servers that both have users and TLS."""
 
-from __future__ import annotations
-
 import json
 import re
 

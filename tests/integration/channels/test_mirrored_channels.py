@@ -1,7 +1,5 @@
 """A mirror on a real server, as commands, the console and other clients see it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

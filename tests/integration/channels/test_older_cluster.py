@@ -1,7 +1,5 @@
 """This version takes over from a cluster of release 0.5.0, but only once that has ended [C1100]."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Parts that arrive by gRPC wait for their own share of a member's memory."""
 
-from __future__ import annotations
-
 import asyncio
 
 from woodpecker.base.runtime.runtime import SystemRuntime

@@ -1,7 +1,5 @@
 """Channels with partitions, by our own client: keys stay together, each partition keeps its order."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What ``describe`` counts is what the disk holds."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

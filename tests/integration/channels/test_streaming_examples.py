@@ -1,7 +1,5 @@
 """The examples for other languages: clients that have nothing of Woodpecker but its .proto files, or reflection."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

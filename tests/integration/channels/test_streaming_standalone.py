@@ -1,7 +1,5 @@
 """A whole service in one process, over the transport in memory."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta

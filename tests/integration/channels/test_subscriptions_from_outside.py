@@ -1,7 +1,5 @@
 """Looking at subscriptions, moving and deleting them, while others use them."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 

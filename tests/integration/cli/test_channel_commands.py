@@ -1,7 +1,5 @@
 """Everyday care of channels from a shell, against a service that runs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

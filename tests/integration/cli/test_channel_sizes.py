@@ -1,7 +1,5 @@
 """`channel list --sizes` takes its figures from the leaders' counters."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The installed command as a process: pipes, signals, kills, permissions, another version's store."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

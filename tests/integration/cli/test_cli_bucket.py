@@ -1,7 +1,5 @@
 """The command line on a real S3 server: it works, and refuses bad buckets, keys and places plainly."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The options of the commands for channels, against one real ``woodpecker up``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor

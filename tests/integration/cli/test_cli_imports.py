@@ -4,8 +4,6 @@ The limits leave a little room. Before you raise one, measure with
 `python -m benchmarks.start`.
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

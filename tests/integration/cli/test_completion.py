@@ -1,7 +1,5 @@
 """Tab behind a command offers the names that there are, and says nothing where there are none."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

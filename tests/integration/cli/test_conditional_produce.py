@@ -1,7 +1,5 @@
 """``produce --unchanged-since`` and ``channel bookmark``, against a service that runs."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

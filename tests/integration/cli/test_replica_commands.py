@@ -1,7 +1,5 @@
 """``woodpecker replica``, and what other commands say of replicas, on a running service."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The supervision of child processes, on a member's journal."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

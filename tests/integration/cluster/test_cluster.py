@@ -1,7 +1,5 @@
 """A cluster of real processes: what a user does with it, and what happens to it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """A member or a journal refuses the used ``--dir`` of another store, and creates nothing [C471]."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 

@@ -1,7 +1,5 @@
 """Real members while etcd is down, full, or out of one member's reach."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A server under ``nohup`` outlives its terminal, and so do its child processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 

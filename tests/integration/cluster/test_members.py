@@ -1,7 +1,5 @@
 """`woodpecker up --advertise`: the same line on each machine makes a cluster, which keeps out what does not belong."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

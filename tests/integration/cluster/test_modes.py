@@ -1,7 +1,5 @@
 """The commands of a real cluster whose channels have different modes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

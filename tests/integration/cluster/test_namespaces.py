@@ -1,7 +1,5 @@
 """Networks of namespaces: who reaches whom, cuts in one direction, and that nothing stays behind."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A pod keeps its name but gets a new address, and nothing answers at the old one."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

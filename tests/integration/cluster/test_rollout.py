@@ -1,7 +1,5 @@
 """Whole members in one process: a new one joins only if those that are ready accept it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from dataclasses import replace

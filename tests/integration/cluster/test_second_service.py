@@ -1,7 +1,5 @@
 """A second standalone service on real stores, beside processes that run, pause and crash [C134]."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

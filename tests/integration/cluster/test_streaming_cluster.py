@@ -1,7 +1,5 @@
 """A streaming service of real processes: nodes and coordinators over LogStore nodes and etcd, and what befalls them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

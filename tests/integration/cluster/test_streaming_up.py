@@ -1,7 +1,5 @@
 """`woodpecker up`: a service in one process, used from other shells, killed and started again."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """What a tenant may choose in a cluster with users and TLS, and what its operator is then told."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """``woodpecker up`` says that it is ready only when it can serve, and otherwise names the cause."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

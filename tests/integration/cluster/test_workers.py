@@ -1,7 +1,5 @@
 """``up --workers`` with real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A real Chromium for tests of the console: Debian's, or the one that CHROMIUM names."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

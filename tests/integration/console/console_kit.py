@@ -1,7 +1,5 @@
 """A running service for tests of the console, with channels that hold what hands and machines write."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import urllib.error

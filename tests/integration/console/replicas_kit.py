@@ -1,7 +1,5 @@
 """Real replicas that run beside a test, in a thread of their own."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """/api/v1 of a running service: what it answers agrees with docs/openapi.json, and strangers get nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

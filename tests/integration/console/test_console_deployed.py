@@ -1,7 +1,5 @@
 """The console as companies run it: on three members with TLS behind nginx, and with OAuth."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

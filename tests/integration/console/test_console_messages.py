@@ -1,7 +1,5 @@
 """The page of a channel's messages in a real Chromium: what it shows is true, also during an outage."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The pages of the console in a real Chromium, on a running service with load."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """The console in Chromium behind a real nginx, configured as docs/reference/console.md says."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """`woodpecker ui`: the console on a store without a service, for the one who has its link."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

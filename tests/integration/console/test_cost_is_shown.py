@@ -1,7 +1,5 @@
 """``status`` and the console show what a service on a real bucket costs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

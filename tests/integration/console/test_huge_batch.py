@@ -1,7 +1,5 @@
 """The console shows and filters a batch of a million records."""
 
-from __future__ import annotations
-
 import pytest
 from benchmarks.memory.loads import connect
 from tests.integration.console.console_kit import api

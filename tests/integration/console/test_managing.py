@@ -1,7 +1,5 @@
 """Operators and readers finish their jobs in the console, in Chromium on a service with users."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from contextlib import AsyncExitStack, contextmanager

@@ -1,7 +1,5 @@
 """A preview says what the change will do, and its confirmation applies only to what it showed."""
 
-from __future__ import annotations
-
 import shlex
 import time
 

@@ -4,8 +4,6 @@ Each sink reaches the bucket and a REST catalog through proxies of its own. They
 has come, and kill the sink before it gets the response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

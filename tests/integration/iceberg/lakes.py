@@ -4,8 +4,6 @@ The slow tier installs Iceberg's reference REST catalog, Spark and DuckDB's exte
 ``~/.cache/woodpecker``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """A real Spark in another process, whose session is created by the first block of docs/reference/spark.md."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

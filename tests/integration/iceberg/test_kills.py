@@ -1,7 +1,5 @@
 """Every message is in the table once, although two sinks compete and are killed while they commit."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

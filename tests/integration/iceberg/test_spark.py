@@ -1,7 +1,5 @@
 """Spark runs the blocks of docs/reference/spark.md, and reads whatever the sink writes."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime as dt
 import json

@@ -1,7 +1,5 @@
 """A running Woodpecker, with a Kafka producer that remembers where each message was stored."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, closing
 

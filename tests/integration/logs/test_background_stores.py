@@ -1,7 +1,5 @@
 """Background work on real files and a real bucket, with real processes killed in the middle of it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """A deleted log leaves end marks, an empty note and a tombstone, and thirty days later nothing, or a small record."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

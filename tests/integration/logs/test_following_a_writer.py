@@ -1,7 +1,5 @@
 """Readers beside a real writer that rolls, is taken over, and whose segments are sealed meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The largest entry is in memory twice: as the caller's bytes, and in its block."""
 
-from __future__ import annotations
-
 import pytest
 
 import woodpecker as wp

@@ -1,7 +1,5 @@
 """The largest and the smallest of everything, on files and on blocks as objects."""
 
-from __future__ import annotations
-
 import pytest
 
 import woodpecker as wp

@@ -1,7 +1,5 @@
 """One log that changes its kind and its storage: seqs go on, followers notice nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import warnings

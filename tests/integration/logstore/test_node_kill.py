@@ -3,8 +3,6 @@
 The victim is a process that works on a directory and prints a line for everything that was acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

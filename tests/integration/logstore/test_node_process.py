@@ -1,7 +1,5 @@
 """`woodpecker logstore serve` as a process: its ready line, signals, exit codes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """A node that is started while its store is away: it waits, says so, and serves as soon as the store is back."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from pathlib import Path

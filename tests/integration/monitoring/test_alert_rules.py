@@ -1,7 +1,5 @@
 """The shipped alerts, run by `promtool test rules` on series with one sample a minute."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

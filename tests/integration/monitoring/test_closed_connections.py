@@ -1,7 +1,5 @@
 """A server frees a closed connection at once, because its next full collection may be an hour away."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Real processes with ``--http-tls on``, watched by a real Prometheus and opened in Chromium."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

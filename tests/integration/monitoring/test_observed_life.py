@@ -1,7 +1,5 @@
 """Every name that is documented is really reported, and the figures are those of what was done."""
 
-from __future__ import annotations
-
 from collections import Counter as Tally
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -1,7 +1,5 @@
 """A real Prometheus with the shipped files watches three members with TLS and users under load."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

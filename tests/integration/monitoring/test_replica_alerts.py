@@ -1,7 +1,5 @@
 """Real replicas on virtual time, and what the metrics, the alerts and the findings make of them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

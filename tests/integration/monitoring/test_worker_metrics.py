@@ -1,7 +1,5 @@
 """The metrics page of `woodpecker up`, with two workers and with the named metrics turned off."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 

@@ -5,8 +5,6 @@ The worker prints the id of each job's process, and at its end the reasons of th
 
 # ruff: noqa: T201  the tests read the output
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import json

@@ -1,7 +1,5 @@
 """A worker process that appends the start and the end of each job to a file, until SIGTERM."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

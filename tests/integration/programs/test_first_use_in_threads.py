@@ -1,7 +1,5 @@
 """Clients in several threads of a new process read their first records at the same moment."""
 
-from __future__ import annotations
-
 from tests.integration.programs.test_forks import run
 from tests.unit.log.formats.test_records import BARE
 

@@ -1,7 +1,5 @@
 """Forked workers work with clients of their own, though the process that forked them uses the same libraries."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """``run(processes=N)`` with signals and broken pools. ``tests/compatibility/portable`` has the crashes."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """Programs that end without closing anything: what they handed over is written, or its loss is told."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """Workers and web applications as real processes, with signals, outages and gevent."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

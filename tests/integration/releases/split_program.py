@@ -4,8 +4,6 @@
 uses the handles that were idle, and fails unless every reader got every message once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

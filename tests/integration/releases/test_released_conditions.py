@@ -1,7 +1,5 @@
 """A leader of the previous release never gets a condition that it would ignore."""
 
-from __future__ import annotations
-
 import pytest
 from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import payloads, up

@@ -1,7 +1,5 @@
 """A user's program with the released client keeps working while its log is split twice."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

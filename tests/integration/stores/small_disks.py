@@ -1,7 +1,5 @@
 """A server with default settings on a real file system of its own, and Kafka clients that load it."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Places in a real bucket, beside a server that reports the age of the last backup."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """What a client asks of a bucket when it connects, and what it refuses."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 

@@ -1,7 +1,5 @@
 """Several processes on one directory store: every number is won once, kills lose nothing answered."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """Producers cannot fill a disk so far that subscribers stop or that no space can be freed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

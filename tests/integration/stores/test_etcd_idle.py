@@ -1,7 +1,5 @@
 """Processes that only live write nothing into etcd, which keeps the history of all that is written."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A real etcd loses the metadata of a store that version 0.4.0 or today's code has written."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Metadata in a real etcd that is killed, stopped, secured and compacted."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

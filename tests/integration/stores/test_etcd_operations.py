@@ -1,7 +1,5 @@
 """A running client outlasts what operators do to etcd: new nodes, certificates and logins."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

@@ -4,8 +4,6 @@ The processes are either killed before the restore, or keep running through it. 
 not bumped, which is the harder case, and the only one that etcd 3.4 offers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import subprocess

@@ -1,7 +1,5 @@
 """A service keeps its logins and ids through a loss of a real etcd, and a healthy one is left alone."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A store on a disk that others have filled: it is read, room is made with our own commands, and work goes on."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Large objects on real file systems, which the tests mount: with room, and until they are full."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

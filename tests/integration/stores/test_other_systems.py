@@ -4,8 +4,6 @@ To imitate macOS by hand, set ``PYTHONPATH=$PWD/tests/compatibility/portable/as_
 Windows, use ``.ci/windows-python`` as the interpreter.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A bucket that checks a condition first and writes afterwards is refused [C470]."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import uuid

@@ -3,8 +3,6 @@
 ``pytest -s`` prints the waits and rates. ``simulation/test_small_disks.py`` has many more cases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import ExitStack, closing

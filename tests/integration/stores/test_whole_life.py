@@ -1,7 +1,5 @@
 """One whole life of a log on every store that can be had here: files, memory, S3, Azure, GCS, etcd."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """One whole life of a log, the same over every store: what a user may rely on wherever the log lies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from datetime import UTC, datetime

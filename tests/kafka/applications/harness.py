@@ -5,8 +5,6 @@ reads, under the same key. The value is the number, and for an application with 
 messages that key has had. After writing message N, it blocks while the file ``hold-N`` exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Keeps every field of a broker's responses, in a form that two brokers can be compared in."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import re

@@ -3,8 +3,6 @@
 The programs run in their order, on a broker that has no topics or groups yet.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.integration.access.access_kit import join_request

@@ -4,8 +4,6 @@ A member is started as ``PROGRAM ADDRESSES GROUP TOPICS``. It begins at the earl
 ``read VALUE`` for each message, commits after each poll, and prints ``error WHAT`` if that fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

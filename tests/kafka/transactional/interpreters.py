@@ -17,8 +17,6 @@ position OFFSET                 polls until the consumer's position is at least 
 ==============================  ====================================================================
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Transactional programs that are written once, and run with every library of interpreters.py."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

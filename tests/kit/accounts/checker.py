@@ -13,8 +13,6 @@ The serial order is that of partition 0, followed by that of partition 1, and so
 across a growth that doubles the partitions, because keys then only move to higher numbers.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections import defaultdict

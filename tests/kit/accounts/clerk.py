@@ -1,7 +1,5 @@
 """One client of the workload: a replica, a producer, and a few tasks that share them."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Bugs planted in ``transact`` and in conditional writes (see ``tests.kit.sim.mutants``)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.kit.sim.mutants import Patches, mutant

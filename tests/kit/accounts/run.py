@@ -1,7 +1,5 @@
 """One seed of the clerks on a simulated service: faults, growth, a restore, and the checker."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine

@@ -8,8 +8,6 @@
 ``open_disk()`` opens the disk of one test, empty at first; raises Unavailable while it is open already.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from functools import partial

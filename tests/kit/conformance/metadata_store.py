@@ -8,8 +8,6 @@
 ``open_store()`` returns a new store object; all of one test work on the same data, empty at first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

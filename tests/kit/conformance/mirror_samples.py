@@ -1,7 +1,5 @@
 """A sample of each request that concerns a mirror, with its reply."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal

@@ -9,8 +9,6 @@
 Replaceable records are written under ``meta/``, the only place where directory stores have them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Sequence

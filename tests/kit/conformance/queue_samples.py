@@ -1,7 +1,5 @@
 """A sample of each request that administers a queue, with its reply."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A sample of each request about replicas with its reply, and of what the service stores of them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

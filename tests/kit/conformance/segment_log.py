@@ -1,7 +1,5 @@
 """A log played by the suite of segment stores: its manifest is a variable, its drivers are the tests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -9,8 +9,6 @@
 the same place, empty at first. The manifest is kept by the suite, which plays the log's drivers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The requests that split logs, with their replies, for the suite of transports."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from woodpecker.streaming.core.cluster.load_reports import HotPartition

@@ -1,7 +1,5 @@
 """The fixtures that the suites for object, metadata and segment stores have in common."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 

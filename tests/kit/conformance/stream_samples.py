@@ -1,7 +1,5 @@
 """One of each frame and request with its reply, with something in every field: what a transport must carry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.kit.conformance import replica_requests, work_samples

@@ -6,8 +6,6 @@ class TestMine(StreamTransportSuite):
         return MyPlace()
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@
 A ``Place`` is where one test happens: it serves handlers and makes transports that reach them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """A sample of every frame and request of shared subscriptions, for the suite of transports."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from woodpecker.streaming import frames, work_frames

@@ -1,7 +1,5 @@
 """Lists and runs the scenarios that need nothing but this package."""
 
-from __future__ import annotations
-
 import sys
 
 # Importing a module registers its scenarios.

@@ -6,8 +6,6 @@ the end every key has its newest value, no retained message is missing, and the 
 that nothing names.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 

@@ -1,7 +1,5 @@
 """One run: a store, worker processes, a log, and what is judged at the end."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Processes that append and return right away: all of them must end with status 0."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -4,8 +4,6 @@ A round strikes nodes, the writer and perhaps a store at once, lets everything c
 before the next one. Readers follow throughout.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The fight: living writers that open the log again and again, each fencing the others."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from pathlib import Path

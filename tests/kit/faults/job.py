@@ -1,7 +1,5 @@
 """What a worker process is told to do, as plain data that goes through a pipe."""
 
-from __future__ import annotations
-
 import json
 import socket
 from dataclasses import asdict, dataclass, field

@@ -4,8 +4,6 @@ Each client has partitions of its own. It writes to them and reads them. In the 
 reads no answer, while more is written than the service keeps in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

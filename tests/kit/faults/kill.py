@@ -1,7 +1,5 @@
 """The kill loop: writers that are killed at any moment, readers all along, a verifier at the end."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from dataclasses import dataclass

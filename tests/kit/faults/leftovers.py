@@ -1,7 +1,5 @@
 """I9 by a plain look at the store: after garbage collection nothing is left over, nothing is missing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import woodpecker as wp

@@ -1,7 +1,5 @@
 """The lives of writers in a run with faults of nodes or networks, and the readers beside them."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A steady load on one writer, each append timed and remembered."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

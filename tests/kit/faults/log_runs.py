@@ -1,7 +1,5 @@
 """Scenarios with clients and checks of their own: those of plain logs, and a crowd of connections."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

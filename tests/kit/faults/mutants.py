@@ -3,8 +3,6 @@
 A worker's setting ``mutant`` names one of ``MUTANTS``; a node runs one of ``NODE_MUTANTS`` (``planted.py``).
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Callable

@@ -4,8 +4,6 @@ With one of three nodes gone no append may fail, and none may wait for the missi
 appends wait, and go on as soon as a quorum is there again. Nothing acknowledged is lost, not by a lost disk either.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

@@ -6,8 +6,6 @@ struck gently: a killed node may have to cut its journal, after which its copies
 and a segment with one copy lost and one without a full vote waits for a person.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

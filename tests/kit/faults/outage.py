@@ -1,7 +1,5 @@
 """Stores that fail under load: stopped, killed, answering wrongly or not at all, and back again."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -5,8 +5,6 @@ Hosts are network namespaces (``tests/kit/servers/network.py``). A relay stands 
 The run itself and all writers and readers are on the host ``CLIENTS``: enter it before anything starts a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -1,7 +1,5 @@
 """The writer that slept: stopped in the middle of its appends, woken when the world has moved on."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sqlite3

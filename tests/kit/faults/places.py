@@ -1,7 +1,5 @@
 """Where a run keeps its log: a local directory, or real servers on loopback or on hosts of a network."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Sequence

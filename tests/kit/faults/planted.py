@@ -1,7 +1,5 @@
 """Woodpecker's command line with a planted bug: ``python -m tests.kit.faults.planted BUG ARGV...``"""
 
-from __future__ import annotations
-
 import runpy
 import sys
 

@@ -1,7 +1,5 @@
 """The reading processes: a follower that resumes from its cursor, and one that trims behind them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from itertools import count

@@ -3,8 +3,6 @@
 A line that was written is in the page cache, so SIGKILL loses at most what nobody was told.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

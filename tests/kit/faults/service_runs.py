@@ -1,7 +1,5 @@
 """Scenarios that kill and pause the members of a cluster, and the workers that use it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """A streaming service loses each of its parts in turn: nodes, coordinators, etcd and the bucket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace

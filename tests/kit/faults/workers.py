@@ -1,7 +1,5 @@
 """The orchestrator's side of worker processes: start, signal, kill, wait."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The writer process: opens the log, loads it from several tasks, and lives until it is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -6,8 +6,6 @@ Until it has been polled an ended worker stays a zombie: its pid is never somebo
 stdin all workers are killed. Nothing here has a loop, a thread or a client, so forks are safe.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

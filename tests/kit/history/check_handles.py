@@ -1,7 +1,5 @@
 """Rules of a history that are not about where entries lie: ends, owners, cursors, refused reads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from tests.kit.history.events import History, Operation

@@ -21,8 +21,6 @@ order   real time, ``expect_seq``, trims and tails agree with the seqs
 I6 (chain) and I9 (orphans) are for ``verify`` and for a look at the store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise

@@ -6,8 +6,6 @@ they act on it. Times are of one monotonic clock that all processes of the run s
 judges; nothing here does.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Entries that can be told apart: each carries a name of its own and can be checked byte by byte."""
 
-from __future__ import annotations
-
 import random
 import zlib
 from dataclasses import dataclass

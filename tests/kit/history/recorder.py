@@ -1,7 +1,5 @@
 """Writes the history of one process: an event before each call, an event as soon as the answer is known."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Any

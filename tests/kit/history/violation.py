@@ -1,7 +1,5 @@
 """A rule of the log protocol that was broken, as the judges of a history say it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

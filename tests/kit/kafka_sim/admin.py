@@ -1,7 +1,5 @@
 """The simulated administrator, who is never killed: creates topics, upgrades, and deletes."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.kit.kafka_sim.client import Deleted, Failed

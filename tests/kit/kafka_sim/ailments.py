@@ -1,7 +1,5 @@
 """Lasting faults that leave members running: of their way to the store, or of one link."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A transaction counts as committed as soon as any part of it was seen. So a torn 
 as a record that is missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.kit.kafka_sim.ledger import Partition, Scan, Write

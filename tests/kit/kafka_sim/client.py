@@ -1,7 +1,5 @@
 """A Kafka client for the simulator: it finds leaders and coordinators, and retries as real ones do."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

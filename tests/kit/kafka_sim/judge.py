@@ -1,7 +1,5 @@
 """When the clients have ended: the service must come to rest, and is then read once more in full."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """What the simulated clients wrote, were told and saw. ``checks.py`` judges it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A simulated TCP connection between a Kafka client and a broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Bugs planted in transactions and the archive (see ``tests.kit.sim.mutants``)."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What one seed draws: the topics, their clients, the archive's sizes and the faults."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """The simulated programs that read. They enter in the ledger what they saw, and where."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """Kills leaders in the middle of their purges, joins and compactions."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """One seed of Kafka applications on a streaming service: setup, faults, rest and judgement."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """What all simulated programs have in common."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.kit.kafka_sim.client import SimClient

@@ -1,7 +1,5 @@
 """Gives a running cluster one ailment, and checks the rule for sick members."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

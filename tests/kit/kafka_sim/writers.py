@@ -1,7 +1,5 @@
 """The simulated programs that write: transactional, idempotent and native producers."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import Counter

@@ -1,7 +1,5 @@
 """One log on a distant bucket: written as fast as it goes, and sealed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress

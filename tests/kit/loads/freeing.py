@@ -4,8 +4,6 @@ One channel keeps everything. It shares its log with a channel whose messages ex
 limit, are deleted or are superseded. Nothing is written after that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A flood and a steady load of one Kafka producer, on the model of the distant bucket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What subscribers add to the bill of three members on the model of the distant bucket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What many topics and partitions cost on the model of the distant bucket."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

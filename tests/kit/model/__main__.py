@@ -5,8 +5,6 @@
 Exit code 0: every rule holds where it must, and every mutant is caught.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 

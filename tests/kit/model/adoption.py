@@ -4,8 +4,6 @@ All follow ``streaming/core/backup/adoption.py`` [C245]. There is one name for a
 restore abandons the first, and so stands for the first one's own cleanup too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

@@ -4,8 +4,6 @@ The backup follows ``log/rules/holds.py`` [L33] and ``streaming/core/backup/rest
 for all that lies between two checkpoints. A hold may be lost at any time, as when it expires.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial

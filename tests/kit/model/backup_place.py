@@ -5,8 +5,6 @@ All follow ``tools/backup/core/catalog.py`` [C241, C242]. The catalog is one reg
 may be given up, as with a wrong clock. The first backup is finished at the start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

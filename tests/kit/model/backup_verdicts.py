@@ -4,8 +4,6 @@ All follow ``tools/backup/core/catalog.py`` [C243]. A backup has one object of i
 those of the one before it. Backups come from the store or from a copy of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

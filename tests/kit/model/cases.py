@@ -1,7 +1,5 @@
 """What is explored of a model: worlds in which the rules must hold, mutants that must be caught."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -20,8 +20,6 @@ by who is who to one of them. Sound only if neither the rules nor the initial st
 ``is_complete`` is False. Everything is deterministic, except for the time that it took.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Callable, Hashable, Iterable, Sequence

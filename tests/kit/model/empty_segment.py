@@ -4,8 +4,6 @@ Any step of the writer may be delayed. A rival takes the log over if it finds no
 never both use the next seq, and a writer that is not delayed must never need the metadata.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -6,8 +6,6 @@ check counts the blocks up to the first gap, lists the later ones, and looks at 
 store has a block that was sent after the lost one had been acknowledged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial

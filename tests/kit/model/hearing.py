@@ -6,8 +6,6 @@ out, but for sessions: when one has passed, each may stand early again, and the 
 stood still.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

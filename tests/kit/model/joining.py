@@ -6,8 +6,6 @@ for a session, and takes the name by a compare-and-swap. Between its steps all o
 come back. A connection may be lost at any time; a loopback address on record is, to others, their own machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from enum import Enum, auto

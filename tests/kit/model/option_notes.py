@@ -4,8 +4,6 @@ Current metadata must never be blamed. Once both clients are done, the last note
 current options, and every earlier state with other noted options must be blamed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

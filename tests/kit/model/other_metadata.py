@@ -1,7 +1,5 @@
 """Three models of how clients and nodes tell the current metadata from any other."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple

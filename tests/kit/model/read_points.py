@@ -6,8 +6,6 @@ in 0.5.0. Any request may take any time. No read point may come from the journal
 acknowledged a write when the read began.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

@@ -3,8 +3,6 @@
 A saver may stop for good after any step, so a replica must be able to start in every state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

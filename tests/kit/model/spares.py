@@ -3,8 +3,6 @@
 Readers open and close it, a backup links it, and others read the backup. The writer follows ``log/rules/spares.py``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ The writer opens two segments, and leaves data after each CAS. The check must ne
 metadata, and must find every restore that went back beyond a CAS whose data exists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial

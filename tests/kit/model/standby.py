@@ -5,8 +5,6 @@ does what it has to do before a standby has looked twice. A paused writer counts
 the model "manifest" shows that replacing it loses nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Judges the jobs of one queue at the end. The rules are stated without any of the product's code."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import combinations
 

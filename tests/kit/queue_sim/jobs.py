@@ -1,7 +1,5 @@
 """What became of each message in each queue, as the workers and the leaders report it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """When the producers have ended, the workers must drain every queue. Then each job is judged."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

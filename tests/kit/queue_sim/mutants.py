@@ -1,7 +1,5 @@
 """Bugs planted in the drivers of work queues (see ``tests.kit.sim.mutants``)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What one seed draws: the queues, their workers and their limits, on top of a Kafka plan."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, fields, replace
 

@@ -1,7 +1,5 @@
 """One seed of work queues on a streaming service: setup, faults, draining and judgement."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The simulated members of Kafka's share groups, which speak the wire protocol."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from contextlib import suppress

@@ -4,8 +4,6 @@ A worker cannot judge this itself: what it receives may have been under way for 
 from a leader that has been replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple

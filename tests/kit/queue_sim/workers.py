@@ -1,7 +1,5 @@
 """The simulated native workers. They acknowledge, nack, extend, reject, hang, leave and die."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Compares a history with what the cluster holds. It does no I/O."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field

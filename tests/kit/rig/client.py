@@ -1,7 +1,5 @@
 """What all clients of the load share: they make up messages, and note what happens to them."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

@@ -1,7 +1,5 @@
 """Members as real processes of ``woodpecker up``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

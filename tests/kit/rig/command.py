@@ -1,7 +1,5 @@
 """The registry of scenarios, and the command that lists and runs them."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -19,8 +19,6 @@ as a partition. "confirmed" means that a reader's acknowledgements are durable, 
 the readers have had the time to get everything that was acknowledged before that row.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -1,7 +1,5 @@
 """The clients of the load that use librdkafka. Each blocks a thread, and any error fails the run."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """Starts, watches and stops the processes of the clients, and has their history checked."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

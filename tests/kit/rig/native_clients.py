@@ -1,7 +1,5 @@
 """The clients of the load that use Woodpecker's own protocol. Any error fails the run."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The shape of a load: its clients, their topics and their pace."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, field
 from typing import Any

@@ -3,8 +3,6 @@
 SIGUSR1 ends its writers, and SIGTERM closes its readers. A worker only runs jobs and makes copies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

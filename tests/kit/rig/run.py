@@ -1,7 +1,5 @@
 """One run of a scenario, which fails unless its fault struck clients that were at work."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import random

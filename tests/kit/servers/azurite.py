@@ -1,7 +1,5 @@
 """Azurite: Microsoft's Azure Blob Storage emulator, from npm, installed on first use."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """A throw-away authority with one server and one client certificate, for TLS on loopback."""
 
-from __future__ import annotations
-
 import datetime as dt
 import ipaddress
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Loopback only, free ports, own directory. The calls block for at most some secon
 event loop call them with ``asyncio.to_thread``.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

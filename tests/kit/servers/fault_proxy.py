@@ -4,8 +4,6 @@ Requests go on as they came, ``Host`` and raw path included, so signatures hold.
 memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import random

@@ -1,7 +1,5 @@
 """Alibaba OSS or Tencent COS as their documents describe them, before a real S3 server that keeps the objects."""
 
-from __future__ import annotations
-
 import re
 
 from aiohttp import web

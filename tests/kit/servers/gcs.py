@@ -5,8 +5,6 @@ obstore speaks the XML API. The front turns ``PUT /bucket/key`` into a JSON mult
 everything else through. Copies are not there.
 """
 
-from __future__ import annotations
-
 import io
 import json
 from dataclasses import dataclass

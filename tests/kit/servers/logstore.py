@@ -1,7 +1,5 @@
 """LogStore nodes as real processes: started, killed, paused, robbed of their disk."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Mapping, Sequence

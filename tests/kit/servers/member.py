@@ -1,7 +1,5 @@
 """Members of a cluster as real processes: ``woodpecker up --advertise``, the same line for each."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Mapping

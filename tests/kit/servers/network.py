@@ -5,8 +5,6 @@ ended, however they ended, namespaces, interfaces and routes are gone; nothing h
 outside of them is touched. Linux, root and iproute2; ``why_not`` says what is missing.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Finds the npm packages of test servers, and installs them on first use."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

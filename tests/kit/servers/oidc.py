@@ -1,7 +1,5 @@
 """A real OAuth server for tests: oidc-provider from npm, which is installed on first use."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """rclone serve s3: an S3 server that silently ignores conditions; our probes must refuse it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from woodpecker.base.host.programs import require_program

@@ -1,7 +1,5 @@
 """Coordinators and streaming nodes as real processes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from woodpecker.base.host.children import WOODPECKER, as_arguments

@@ -1,7 +1,5 @@
 """Runs the real drivers under simulated faults, seed by seed."""
 
-from __future__ import annotations
-
 import sys
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The adapters of one simulated client or node, which also reach the nodes of kind ``quorum``."""
 
-from __future__ import annotations
-
 from tests.kit.sim.network import MemoryNetwork
 from tests.kit.sim.wire import TracedTransport
 

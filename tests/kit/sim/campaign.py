@@ -1,7 +1,5 @@
 """Many seeds: in several processes, counted together; a run that injected too little has failed."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

@@ -5,8 +5,6 @@ the power with it: of the write under way any part may be on the disk, sector by
 wait behind it, nothing. A process that was killed while the power stayed is ``kill``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -4,8 +4,6 @@ A node has one disk and one address for ever; its process lives and dies. Whoeve
 a little later. One node of a run may be *cursed*: it alone loses what was on its disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

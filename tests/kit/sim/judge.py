@@ -1,7 +1,5 @@
 """The final phase of a simulated run, after the faults have ended."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress

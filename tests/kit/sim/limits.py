@@ -1,7 +1,5 @@
 """Limits that only long logs reach, made small for one run, so that a short log reaches them too."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 

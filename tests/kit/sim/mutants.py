@@ -3,8 +3,6 @@
 A mutant takes one rule of the log protocol away. ``tests/simulation/test_mutants.py`` searches for each.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Who makes processes and servers fail: at random times, and right before or after a chosen request."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -8,8 +8,6 @@ Everything a side does runs in the context in which it was made (``serve``, ``co
 simulated process that was stopped or killed neither receives nor answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections import deque

@@ -1,7 +1,5 @@
 """Simulated faults of LogStore nodes, their disks and their network."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Checks what the nodes of kind ``quorum`` promise, at the moment of each response."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Callable

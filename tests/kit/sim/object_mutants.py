@@ -2,8 +2,6 @@
 
 # ruff: noqa: ARG005  it reaches into what it breaks
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

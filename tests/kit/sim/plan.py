@@ -4,8 +4,6 @@ Swarm testing: each seed leaves out about half of the faults and features, so th
 other in ways that an average of everything never would.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields

@@ -2,8 +2,6 @@
 
 # ruff: noqa: ARG005  it reaches into what it breaks
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from hashlib import md5

@@ -1,7 +1,5 @@
 """Reading processes: followers that resume from a cursor, and those who look, trim and tend the log."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The result of one simulated run, for every kind of simulation."""
 
-from __future__ import annotations
-
 import traceback
 from collections import Counter
 from dataclasses import dataclass, field

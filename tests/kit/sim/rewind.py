@@ -4,8 +4,6 @@ Several clients write, seal, trim, move and delete logs. Some keep running throu
 judge knows every acknowledged entry, and allows an operation only to be right or to be refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """One seed, one run: faults first, then everything is healed and must come to rest, then it is judged."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """What the roles of a simulated run share: the plan, the logs, and which errors are acceptable."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The storage of one deployment in any of the three modes, without faults and on virtual time."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Coroutine
 from itertools import count

@@ -1,7 +1,5 @@
 """What the simulator does between a client and a node: it listens for the trace, and lies in ambush."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Checks the protocol's rules inside the simulated stores, at the moment of each change."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The world of our own simulations, which adds LogStore nodes, histories and a witness of the rules."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """The simulated process that writes to a log."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.kit.faults.writer import held

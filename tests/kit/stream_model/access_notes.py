@@ -4,8 +4,6 @@ An operator adds a user and removes them again, while two members update the not
 at any step, and a repair could read the notes at any time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple

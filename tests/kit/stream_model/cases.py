@@ -1,7 +1,5 @@
 """All parts of the models of streaming."""
 
-from __future__ import annotations
-
 from tests.kit.stream_model.access_notes import ACCESS_NOTES
 from tests.kit.stream_model.archive.cases import ARCHIVE
 from tests.kit.stream_model.archive.join_cases import JOINS

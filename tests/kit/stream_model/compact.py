@@ -4,8 +4,6 @@ The coordinator changes the age in the log first and the topic's record second, 
 between. The leader may trim at any time. The topic may have been stored by release 81fc9c8.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

@@ -4,8 +4,6 @@ The leader is the real fold, table and rules [C1230 to C1236]. A state is the st
 After each story, every bookmark is tried with every key, and compared with a plain list of writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass

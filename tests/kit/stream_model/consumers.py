@@ -5,8 +5,6 @@ late, sessions of living members expire, and the coordinator is replaced. A repl
 that keeps running can write nothing, so it only repeats what clients know. Part "stream-consumers".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

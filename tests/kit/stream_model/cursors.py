@@ -4,8 +4,6 @@ The log is one story with a transaction; it becomes sequenced, durable and ackno
 an owner that dies takes what was not durable with it. Part "stream-cursors".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

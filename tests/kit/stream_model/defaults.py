@@ -4,8 +4,6 @@ Clients change a topic and the default in any order, and the coordinator updates
 How an age gets from the topic's record into its logs is left to the model of C132.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ ones, so none may overtake a batch that went to a former leader. KafkaJS takes b
 numbers of a request after any error, so no request may be half refused. Part "stream-first-batches".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import cache, partial

@@ -5,8 +5,6 @@ effects is followed by one that knows what was recorded. The requests of several
 and its record [C650]. Part "stream-groups".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -4,8 +4,6 @@ The coordinator adds one partition at a time, and may crash after any step. Mean
 creates and deletes one subscription, one partition after another and with a new filter each time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial

@@ -4,8 +4,6 @@ Batches and the orders to cut may be delayed for any time, and the coordinator m
 producer has several values in flight, and the last value is a tombstone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial

@@ -6,8 +6,6 @@ nothing here, because the part "stream-restores" covers that. A topic is not res
 predecessor while the consumer's position is older still. Part "stream-epochs".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

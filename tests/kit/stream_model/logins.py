@@ -5,8 +5,6 @@ coordinator changes a topic. Each may pause at any step. The metadata can be los
 the processes, and is repaired at once. The member then starts again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple

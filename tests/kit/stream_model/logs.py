@@ -1,7 +1,5 @@
 """Logs by number, so that a state holds a log as one int: each is another one and one batch more."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.streaming.core.batch_meta import BatchMeta

@@ -3,8 +3,6 @@
 These worlds belong to the part "stream-mirrors".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import cache, partial

@@ -3,8 +3,6 @@
 Orders to promote and to revert may be delayed or repeated, so each can arrive at any time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache, partial

@@ -4,8 +4,6 @@ The source appends and deletes messages. Each step of a copier is a new process,
 what is stored. The partition is either one of a new mirror, or was added to an existing one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

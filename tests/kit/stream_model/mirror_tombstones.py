@@ -9,8 +9,6 @@ The model leaves out the one case that the rules do not cover: the setting is lo
 between two regular readings, during a first copy or in a source that skips markers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ Copiers have no state of their own. Every request that one of them could have se
 arrive at any time and any number of times, which covers retries, pipelining and second copiers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache, partial

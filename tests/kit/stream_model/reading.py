@@ -3,8 +3,6 @@
 A state is a log; the checks of one state read it from each position there is. Part "stream-read".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

@@ -4,8 +4,6 @@ The log becomes durable batch by batch; what an owner had in flight when it was 
 be lost, and then the client sends again. Part "stream-records".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

@@ -5,8 +5,6 @@ sink reads one message at a time, and asks where the removed tombstones end befo
 has read. Compaction decides to remove the tombstone, and records that at any later time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial

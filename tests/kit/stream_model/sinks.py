@@ -5,8 +5,6 @@ never, and a sink learns its outcome only by looking at the table. Other tools c
 expire its snapshots and roll it back. Retention follows the subscription, and a trim does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum, auto

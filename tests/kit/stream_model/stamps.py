@@ -4,8 +4,6 @@ Two processes each make one change, and may pause at any step. An operator saves
 and puts it back once. Versions repeat after that, as they do in etcd.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple

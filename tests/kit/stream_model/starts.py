@@ -4,8 +4,6 @@ Deciding on a cut, writing it and its becoming durable are separate steps, so cu
 other and are lost with their leader. Every message is old enough to expire. Part "stream-starts".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache, partial

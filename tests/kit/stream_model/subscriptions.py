@@ -6,8 +6,6 @@ the cursor, but its records no longer become durable. A takeover may also lose t
 that is not yet safe. Part "stream-subscriptions".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache, partial

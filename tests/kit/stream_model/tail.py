@@ -4,8 +4,6 @@ Readers of the log see a batch only once a later one was published with the news
 when nothing follows for a long time. Part "stream-tail".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial

@@ -1,7 +1,5 @@
 """The worlds in which ``transactions.py`` is explored, and the mutants that it must catch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial

@@ -10,8 +10,6 @@ as the model runs. Participants are in the coordinator's log or in logs of their
 write durably at once, because ``records.py`` covers the change of their leaders.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache

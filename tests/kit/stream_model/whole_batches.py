@@ -3,8 +3,6 @@
 A state is the list of events so far, which is played on the client's own ``Consumer``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """What the users of a streaming service write down: what they sent and were told, and what they were shown."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The machines and faults of one simulated streaming service, whatever its users do."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

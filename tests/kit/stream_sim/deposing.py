@@ -1,7 +1,5 @@
 """Replaces leaders that are still alive, and asks them what only their successors know."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Users whose rights change all the time, and who try what they may not do."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -3,8 +3,6 @@
 The rules are in ``rules.py``; here is what they are applied to.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ They call the broker's back end; the wire is left out. A call that takes too lon
 or not, as when a connection breaks.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Who reads: consumers, with and without a filter, and holders of cursors. They write down what they are shown."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.kit.sim.world import Machine

@@ -1,7 +1,5 @@
 """Bugs planted in the drivers and rules of streaming (see ``tests.kit.sim.mutants``)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Makes a client look on the wire like one from before splits, so that parents forward for it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

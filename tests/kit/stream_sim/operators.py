@@ -1,7 +1,5 @@
 """Who runs the service: an operator who moves and drains, and whoever tells all channels something."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.kit.sim.world import Machine

@@ -1,7 +1,5 @@
 """What one seed draws: how large the service is, who uses it how, and what goes wrong how often."""
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import dataclass, field, fields, replace

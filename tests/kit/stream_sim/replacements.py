@@ -1,7 +1,5 @@
 """Compares each rewritten slice with its parts, and damages what joins read and upload."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterable, AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager

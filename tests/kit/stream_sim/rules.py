@@ -4,8 +4,6 @@ Names like S5 are the invariants in docs/reference/protocol.md. ``tests/unit/tes
 has a bad history for each rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations, pairwise
 

@@ -1,7 +1,5 @@
 """One seed of a streaming service with native users: faults, healing, rest and judgement."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Who writes: producers, and those who delete channels while they are written to. They write down what they are told."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.kit.sim.world import Machine

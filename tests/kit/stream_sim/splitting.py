@@ -1,7 +1,5 @@
 """Splits the logs of a simulated service, and strikes their leaders while they do it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

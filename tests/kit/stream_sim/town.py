@@ -1,7 +1,5 @@
 """The world of a streaming service: machines by the names of their slots, and the network between them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

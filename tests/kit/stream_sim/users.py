@@ -1,7 +1,5 @@
 """Who uses the service, by the letter of the slot."""
 
-from __future__ import annotations
-
 from tests.kit.stream_sim.guests import GuestUser
 from tests.kit.stream_sim.kafka import KafkaProducerUser, KafkaReaderUser
 from tests.kit.stream_sim.listeners import ConsumerUser, SubscriberUser

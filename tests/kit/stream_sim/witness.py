@@ -1,7 +1,5 @@
 """Checks the rules of a streaming service that concern the stores, at the moment of each change."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from tests.kit.sim.witness import Witness

@@ -1,7 +1,5 @@
 """Connecting: every way to name a store, and what it says where there is none or cannot be one."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import sqlite3

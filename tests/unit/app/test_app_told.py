@@ -1,7 +1,5 @@
 """A store that LogStore nodes tell of, while its bucket is away."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.log.storage.answers_kit import Answer, serving
 

@@ -1,7 +1,5 @@
 """Several clients that make a store at once: in whatever order their steps fall, it is one store."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

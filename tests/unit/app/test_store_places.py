@@ -1,7 +1,5 @@
 """Storages that logs were given later are believed only once they have shown whose they are."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes of the original are left alone by whoever has a copy: a proof tells the two apart."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Sizes and spans as people write them."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Our ``dataclass`` decorator makes classes that behave like those of the standard one."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import inspect

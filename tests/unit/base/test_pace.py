@@ -1,7 +1,5 @@
 """Work that nobody waits for rests twice as long as it works."""
 
-from __future__ import annotations
-
 from woodpecker.base.runtime.pace import STEP_BYTES, Pace
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 

@@ -1,7 +1,5 @@
 """No failure of a submitted entry goes unnoticed [C1020]."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

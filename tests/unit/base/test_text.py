@@ -1,7 +1,5 @@
 """Text as it is saved: each encoding, mark and line end gives the same value."""
 
-from __future__ import annotations
-
 import codecs
 
 import pytest

@@ -1,7 +1,5 @@
 """The arithmetic of the bench: percentiles, rates, ratios of pairs, changes."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

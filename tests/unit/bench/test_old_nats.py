@@ -1,7 +1,5 @@
 """Debian 12 has a NATS that cannot sync each message: it is left out, and the other peers are measured."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.bench.peers import nats

@@ -1,7 +1,5 @@
 """A peer that is not here is named, with the way to install it."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.bench.peers import kafka_server

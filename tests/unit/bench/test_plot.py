@@ -1,7 +1,5 @@
 """The drawing: well-formed, within its frame, one line for each percentile of each series."""
 
-from __future__ import annotations
-
 from xml.etree import ElementTree as ET
 
 import pytest

@@ -1,7 +1,5 @@
 """The rows of the work queue compare with the best peer, and name a peer that is missing."""
 
-from __future__ import annotations
-
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.goals.queues import Compared
 

@@ -1,7 +1,5 @@
 """Reports: JSON there and back, lines for people, comparison of two runs."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Counting requests to a bucket, and what they cost."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.bench.report import Row

@@ -1,7 +1,5 @@
 """Tiny runs of ``bench append``: rows are there, figures fit each other, nothing is left behind."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """The table of targets says what was missed, and each of its parts can be measured."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import pkgutil

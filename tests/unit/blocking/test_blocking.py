@@ -1,7 +1,5 @@
 """The blocking facade: the same behaviour, from many threads, and nothing left running."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect
@@ -9,6 +7,7 @@ import os
 import signal
 import threading
 import time
+from annotationlib import Format
 from concurrent.futures import Future
 from pathlib import Path
 
@@ -33,6 +32,10 @@ def _loops() -> list[threading.Thread]:
     return [thread for thread in threading.enumerate() if thread.name == "woodpecker-loop"]
 
 
+def _parameters(function):
+    return list(inspect.signature(function, annotation_format=Format.STRING).parameters)
+
+
 @pytest.mark.parametrize("cls", [Client, Log, LogWriter, Cursor], ids=lambda cls: cls.__name__)
 def test_everything_is_mirrored_with_the_same_arguments(cls: type) -> None:
     twin = getattr(blocking, cls.__name__)
@@ -46,9 +49,7 @@ def test_everything_is_mirrored_with_the_same_arguments(cls: type) -> None:
         assert mirrored is not None, f"{cls.__name__}.{name} is missing"
         if inspect.isfunction(method):
             assert not inspect.iscoroutinefunction(mirrored), name
-            assert list(inspect.signature(mirrored).parameters) == list(
-                inspect.signature(method).parameters
-            ), name
+            assert _parameters(mirrored) == _parameters(method), name
             assert mirrored.__doc__, name
 
 

@@ -1,7 +1,5 @@
 """Blocking iterators switch threads once for many items, and count only what the program has seen."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

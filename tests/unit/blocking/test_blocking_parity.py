@@ -4,8 +4,6 @@ One scenario runs against both. It must use every public name of the asyncio cla
 added later fails here until the scenario covers it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from contextlib import contextmanager, suppress

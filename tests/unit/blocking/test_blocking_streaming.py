@@ -1,7 +1,5 @@
 """The blocking facade of the streaming service: the same names, from threads."""
 
-from __future__ import annotations
-
 import inspect
 import threading
 from collections.abc import Iterator

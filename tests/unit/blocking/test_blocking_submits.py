@@ -1,7 +1,5 @@
 """A blocking program that ignores the futures of ``submit`` loses nothing unnoticed [C1020]."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """What a notebook or debugger shows of objects, and what those say that are not open."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

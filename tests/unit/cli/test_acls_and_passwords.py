@@ -1,7 +1,5 @@
 """``woodpecker acl`` and ``woodpecker user password``."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 

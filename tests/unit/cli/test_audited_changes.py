@@ -1,7 +1,5 @@
 """Changes of the access rules are all recorded, and a rule that matches nobody is pointed out."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """The commands for places, and what all commands do with a URL where a local path belongs."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

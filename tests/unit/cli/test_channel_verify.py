@@ -1,7 +1,5 @@
 """``channel verify`` on a directory whose service has archived a channel with two partitions."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``produce`` and ``consume`` explain results that the user may not expect."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

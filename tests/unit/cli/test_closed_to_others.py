@@ -1,7 +1,5 @@
 """Other users of the machine can read nothing that Woodpecker creates, whatever the umask is."""
 
-from __future__ import annotations
-
 import os
 import stat
 import tempfile

@@ -1,7 +1,5 @@
 """Every command on a real directory: what it prints, as a table and as JSON, and how it refuses."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Settings: where they come from, which one wins, and what is refused at once."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

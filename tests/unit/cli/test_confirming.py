@@ -1,7 +1,5 @@
 """A destructive command asks first, and changes nothing if it cannot ask."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.cli.kit import Cli
 from typer.testing import CliRunner

@@ -1,7 +1,5 @@
 """Bytes to entries: whatever the pieces of the input are, the entries are the same."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The layout of a development cluster: kept in its directory, never changed behind one's back."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

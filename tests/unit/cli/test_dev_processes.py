@@ -1,7 +1,5 @@
 """Processes of a development cluster: ready or told why not, watched, ended with whoever started them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """``woodpecker docs``: the pages, from a clone and from a wheel."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.unit.cli.kit import Cli

@@ -1,7 +1,5 @@
 """`doctor` names the check that really failed."""
 
-from __future__ import annotations
-
 import json
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """``doctor`` says when an NFS client would hide files that another machine has just made."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.base.host import filesystems

@@ -1,7 +1,5 @@
 """JSON input as people save it: every form in every encoding gives the same entries."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

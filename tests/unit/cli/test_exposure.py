@@ -1,7 +1,5 @@
 """Which files doctor names."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from tempfile import TemporaryDirectory
 

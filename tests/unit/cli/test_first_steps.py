@@ -1,7 +1,5 @@
 """Commands agree with each other in their names, ranges and findings."""
 
-from __future__ import annotations
-
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp

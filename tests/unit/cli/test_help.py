@@ -1,7 +1,5 @@
 """``--help`` of every command, on a terminal of 80 columns."""
 
-from __future__ import annotations
-
 import re
 from importlib import import_module
 

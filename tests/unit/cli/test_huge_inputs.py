@@ -1,7 +1,5 @@
 """Input that is far too large or too deep is refused before it has all been read."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.cli.kit import Cli
 from typer.testing import CliRunner

@@ -1,7 +1,5 @@
 """All input that is parsed: each form, as any editor or shell saves it, has the same value."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """A key in a URL appears neither in output nor in the arguments of a child process."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from types import SimpleNamespace

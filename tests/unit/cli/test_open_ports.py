@@ -1,7 +1,5 @@
 """``status`` tries to get in without credentials only where that could succeed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import woodpecker as wp

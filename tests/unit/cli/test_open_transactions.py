@@ -1,7 +1,5 @@
 """What the commands do and say while a Kafka transaction is open, and without a store."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 

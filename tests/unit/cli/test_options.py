@@ -1,7 +1,5 @@
 """Every option is applied, refused by name, or named in a warning. See also test_cli_channel_options.py."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

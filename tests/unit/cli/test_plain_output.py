@@ -1,7 +1,5 @@
 """Text that somebody else chose neither steers the terminal nor begins a line of its own."""
 
-from __future__ import annotations
-
 import logging
 import sys
 

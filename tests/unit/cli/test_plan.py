@@ -1,7 +1,5 @@
 """``woodpecker plan``: sizes, tables, JSON, refusals. No store is touched."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

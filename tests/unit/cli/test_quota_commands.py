@@ -1,7 +1,5 @@
 """``quota set`` changes only the limits that it is given, and explains what it refuses."""
 
-from __future__ import annotations
-
 import pytest
 
 

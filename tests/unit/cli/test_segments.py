@@ -1,7 +1,5 @@
 """`segment` and `node` commands on a store without LogStore nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What `woodpecker status` says about the mode of a service."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`status` makes few round trips to a bucket, and names what it leaves out. On virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """`node forget` of streaming nodes: those that live stay, whether they can be reached from here or not."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands of the streaming service without a service: what they are told, and what they make of text."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

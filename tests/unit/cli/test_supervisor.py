@@ -1,7 +1,5 @@
 """What systemd is told, on a socket as it makes one."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Tables: as wide as they are for a pipe, never wider than a terminal, and no word is cut."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

@@ -1,7 +1,5 @@
 """Stored bytes never control a terminal, and reach a pipe unchanged."""
 
-from __future__ import annotations
-
 import io
 import json
 from contextlib import redirect_stdout

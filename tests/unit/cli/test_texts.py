@@ -1,7 +1,5 @@
 """Messages and entries on the command line, and what ``append`` does to a program that writes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

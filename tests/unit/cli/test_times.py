@@ -1,7 +1,5 @@
 """Times and places as hands type them."""
 
-from __future__ import annotations
-
 import time
 from datetime import datetime, timedelta
 from pathlib import Path

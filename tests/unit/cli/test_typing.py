@@ -1,7 +1,5 @@
 """What hands type: options on both sides of a command, numbers below zero, and mistakes."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Nothing is made by a typo: only commands that create make a store or a log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands that read the store itself do not take a split that was interrupted for damage."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Every setting counts in `woodpecker up`, wherever it is set."""
 
-from __future__ import annotations
-
 import functools
 from pathlib import Path
 from typing import Any

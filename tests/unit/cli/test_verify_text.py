@@ -1,7 +1,5 @@
 """What ``log verify`` says of a log that has snapshots, but no entries."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.cli.log.maintenance import _verdict_text

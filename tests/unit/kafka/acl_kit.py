@@ -1,7 +1,5 @@
 """Short ways to write ACLs and passwords, and a login that works on any Kafka connection."""
 
-from __future__ import annotations
-
 from woodpecker.base.security.scram import HASHES, ClientStart, salted
 from woodpecker.kafka.api.acls import creation_of
 from woodpecker.kafka.api.passwords import MECHANISMS

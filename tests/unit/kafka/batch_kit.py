@@ -1,7 +1,5 @@
 """Builds record batches with right checksums, whatever else is wrong or extreme about them."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.codec.kafka_compression import compressing, crc32c
 from woodpecker.streaming.codec.kafka_records import HEAD
 

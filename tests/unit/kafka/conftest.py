@@ -1,7 +1,5 @@
 """A service on real time and a real socket. Other tests use virtual time (``service_kit.py``)."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A client of the consumer protocol for the connections of ``service_kit``."""
 
-from __future__ import annotations
-
 from woodpecker.kafka.wire import consumer_groups_api as api
 from woodpecker.kafka.wire import groups_api
 from woodpecker.kafka.wire.errors import Error

@@ -1,7 +1,5 @@
 """A whole service on virtual time, on a bucket where every request takes the same time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

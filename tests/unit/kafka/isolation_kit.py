@@ -1,7 +1,5 @@
 """Writes transactional batches and markers straight into a leader's log, without a coordinator."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock, patch

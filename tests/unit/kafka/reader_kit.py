@@ -1,7 +1,5 @@
 """Every kind of reader of the topic "t". Each returns once it has reached the message ``LAST``."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from functools import partial

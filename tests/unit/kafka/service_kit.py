@@ -1,7 +1,5 @@
 """A whole service on virtual time, and Kafka connections to it that need no socket."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import AsyncExitStack, asynccontextmanager

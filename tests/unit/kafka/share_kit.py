@@ -1,7 +1,5 @@
 """A member of a share group for the connections of ``service_kit``."""
 
-from __future__ import annotations
-
 from woodpecker.kafka.api.configs import DELETE, GROUP, SET
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire import share_groups_api as groups

@@ -1,7 +1,5 @@
 """New connections are accepted in turns, wait while the process is full, and can be refused."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

@@ -1,7 +1,5 @@
 """Changing ACLs and passwords through Kafka's protocol. tests/kafka has the table of decisions."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

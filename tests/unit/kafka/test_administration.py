@@ -1,7 +1,5 @@
 """What tools such as Terraform and Strimzi see of replicas, new topics and sizes."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 

@@ -1,7 +1,5 @@
 """What librdkafka needs from the server to continue after a long stall."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

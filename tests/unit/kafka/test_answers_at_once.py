@@ -1,7 +1,5 @@
 """The requests that need no task get the same answers as they would with one."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.unit.kafka.service_kit import a_service

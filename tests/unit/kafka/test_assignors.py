@@ -1,7 +1,5 @@
 """The server-side assignors of the consumer protocol."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A log that cannot take batches for a while slows Kafka producers down, and keeps their order."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 

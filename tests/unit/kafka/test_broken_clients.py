@@ -1,7 +1,5 @@
 """Clients that send nonsense, or never read: each loses its own connection, the others are served."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

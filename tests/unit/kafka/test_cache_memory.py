@@ -1,7 +1,5 @@
 """The cache of recent messages stays within its limit, and keeps nothing that has expired."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import tracemalloc

@@ -3,8 +3,6 @@
 Each change is also made with a bug that keeps the earlier result, which the same check must notice.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

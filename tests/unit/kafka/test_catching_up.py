@@ -1,7 +1,5 @@
 """A consumer that is far behind reads the log from the bucket about once."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Real clients on the broker, with a store in memory: topics, records, groups."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A connection answers what it has begun before it closes, and then needs no garbage collection."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

@@ -1,7 +1,5 @@
 """With ``cleanup.policy=compact`` alone, age deletes nothing [C37]."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A short ``max.compaction.lag.ms`` does not wait for the archive's usual rounds."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

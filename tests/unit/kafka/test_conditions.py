@@ -1,7 +1,5 @@
 """Kafka's writes count against conditions, and its consumers see no trace of a refused write."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.txn_kit import HEAD, a_cluster, a_producer

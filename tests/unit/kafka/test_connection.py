@@ -1,7 +1,5 @@
 """When answers leave a connection: a lone one at once, several in one write."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,7 +1,5 @@
 """What a server remembers about the connections of transactional producers."""
 
-from __future__ import annotations
-
 import pickle
 
 from woodpecker.kafka.connection.connection_order import ConnectionOrder

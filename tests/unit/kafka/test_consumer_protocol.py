@@ -1,7 +1,5 @@
 """Groups with ``group.protocol=consumer``, on a whole service and on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A busy server makes its clients wait in turn, and the wait neither harms nor outlives them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """The cluster's default retention reaches the topics that follow it, and no others [C180]."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -3,8 +3,6 @@
 The work is counted in calls of functions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A leader that has ended frees its messages at once, and nothing keeps the leader itself alive."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

@@ -1,7 +1,5 @@
 """A batch that a bug has built wrongly never reaches the log, whichever way it takes [C334]."""
 
-from __future__ import annotations
-
 import logging
 import struct
 from contextlib import asynccontextmanager

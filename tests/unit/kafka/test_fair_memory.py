@@ -1,7 +1,5 @@
 """Consumers on slow links hold the memory for responses, but delay only their like."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

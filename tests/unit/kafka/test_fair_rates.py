@@ -1,7 +1,5 @@
 """The clients of a quota get equal shares of its rate, and together never more than all of it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Batches with a right checksum and wrong records are refused, and stored ones stop no reader."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Fetch reads only the partitions that have changed, and its cached responses are never wrong."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """When memory is short, responses get smaller, clients wait, and stalled ones are dropped."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

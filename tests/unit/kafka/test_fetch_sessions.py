@@ -1,7 +1,5 @@
 """In a fetch session (KIP-227), requests and responses name only what has changed."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Requests and fields in which a comparison with Kafka once found a difference."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

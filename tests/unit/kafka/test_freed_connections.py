@@ -1,7 +1,5 @@
 """Requests that wait for the store let later ones start, but keep their order and durability."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

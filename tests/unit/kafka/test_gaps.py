@@ -1,7 +1,5 @@
 """A Fetch passes over offsets that hold no message, and the client's position reaches the end."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """What `woodpecker group` and the console report about groups, and what that costs the server."""
 
-from __future__ import annotations
-
 import struct
 
 from tests.unit.kafka.service_kit import a_service, batch

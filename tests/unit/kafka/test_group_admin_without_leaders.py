@@ -1,7 +1,5 @@
 """The administration of groups while a partition has no leader."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A change that concerns a whole group applies to all its members at once."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What the next coordinator of a group knows when the last one ended in the middle of a rebalance."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

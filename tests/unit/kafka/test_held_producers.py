@@ -1,7 +1,5 @@
 """`status` and the console name a producer that its own settings hold back, and no other."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from itertools import count, cycle

@@ -1,7 +1,5 @@
 """Connections of clients that vanish, or that never send anything again, are closed."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

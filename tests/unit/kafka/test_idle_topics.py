@@ -1,7 +1,5 @@
 """An idle topic costs a Fetch as little as an idle partition, and its cached response is never wrong."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,7 +1,5 @@
 """Kafka and native readers agree on what is committed, wherever they find it and however slow."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

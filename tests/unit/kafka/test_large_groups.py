@@ -1,7 +1,5 @@
 """Groups whose members do not fit into one record, and refusals that must not outlast their cause."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

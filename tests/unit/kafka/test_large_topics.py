@@ -1,7 +1,5 @@
 """Creating and deleting many partitions does not hold up a small topic."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A limit gives the client a final error and the operator a log line, and service goes on."""
 
-from __future__ import annotations
-
 import gzip
 import random
 import struct

@@ -1,7 +1,5 @@
 """Clients ask every broker for its groups or transactions. No move may hide one from all of them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

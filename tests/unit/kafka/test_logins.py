@@ -1,7 +1,5 @@
 """Logins as older and less common clients send them."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 

@@ -1,7 +1,5 @@
 """Requests about a topic with many partitions do not describe all of them again each time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.unit.kafka.service_kit import a_service

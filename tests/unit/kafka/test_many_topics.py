@@ -1,7 +1,5 @@
 """Requests about many topics take far fewer round trips to the store than they have topics."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.kafka.service_kit import a_service
 

@@ -1,7 +1,5 @@
 """All connections share one budget of memory, and none of them can starve another."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import repeat
 

@@ -4,8 +4,6 @@ The test counts the items of every container that the server or a lasting client
 and expiry times are scaled down, so that the plateau comes after minutes instead of a week.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from array import array

@@ -1,7 +1,5 @@
 """What clients hear while a partition or the home of a group moves."""
 
-from __future__ import annotations
-
 import struct
 
 from tests.unit.kafka.service_kit import a_service

@@ -1,7 +1,5 @@
 """Native consumers pause before an open Kafka transaction, and skip aborted batches and markers."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 

@@ -1,7 +1,5 @@
 """The versions of Kafka 3 and 4 that are not advertised, apart from their topic ids."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.test_fetch import delete_records

@@ -1,7 +1,5 @@
 """The shortcut to a partition's newest batch gives either nothing, or what a full read gives."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import AsyncExitStack, suppress

@@ -1,7 +1,5 @@
 """The exchanges of OAUTHBEARER, and the end and renewal of a session (KIP-368)."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A topic in mode file is never promised, or reported to have, more than its one copy."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.kafka.service_kit import a_service, service_on
 

@@ -1,7 +1,5 @@
 """Whatever moves the start of a partition, every kind of reader finds it at the same message."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from unittest.mock import AsyncMock, patch

@@ -1,7 +1,5 @@
 """A member that cannot read the access rules serves users only for a while [C1015]."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import patch
 

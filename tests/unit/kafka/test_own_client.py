@@ -1,7 +1,5 @@
 """The small Kafka client that the commands and the console use."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from contextlib import suppress

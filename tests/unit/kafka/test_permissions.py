@@ -1,7 +1,5 @@
 """Permissions and the audit log on Kafka's less common paths."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

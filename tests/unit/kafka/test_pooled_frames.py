@@ -1,7 +1,5 @@
 """Large frames arrive in reused buffers, and no request gets the bytes of another [L60] [L61]."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 

@@ -1,7 +1,5 @@
 """A request that is recognized by its envelope means what the parser would have made of it."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

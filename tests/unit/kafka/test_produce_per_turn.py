@@ -1,7 +1,5 @@
 """The batches of one turn of the event loop share the cost of a write, and keep their own results."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import Counter

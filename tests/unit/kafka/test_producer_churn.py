@@ -1,7 +1,5 @@
 """Programs that restart often take a new producer id each time, and must not lock others out."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

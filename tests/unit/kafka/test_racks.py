@@ -1,7 +1,5 @@
 """The consumer protocol assigns partitions to members in the zones of their leaders."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Fetch and ListOffsets with ``read_committed`` stop at the last stable offset and omit aborts."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A quota on reading slows Kafka's consumers down, and never refuses, blocks or starves them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A consumer that is behind reads only its own slices, many at a time and within the memory budget."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Consumers and tools need far fewer round trips to a distant bucket than there are topics."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """A refused batch's response names the records that are at fault (KIP-467)."""
 
-from __future__ import annotations
-
 from tests.unit.kafka.service_kit import a_service
 
 from woodpecker.kafka.api.produce import RECORD_ERRORS_MAX_COUNT

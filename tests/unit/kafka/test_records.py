@@ -1,7 +1,5 @@
 """Record batches: beside those of aiokafka, whose bytes Java's clients read; and hostile ones."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -3,8 +3,6 @@
 And the server names no leader epoch that it would then refuse [C643, C771, C773].
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

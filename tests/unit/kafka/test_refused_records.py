@@ -1,7 +1,5 @@
 """Every writer of a leader's records gets the same refusal for the same trouble."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.kafka.isolation_kit import a_topic
 from tests.unit.kafka.service_kit import batch

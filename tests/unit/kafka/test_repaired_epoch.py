@@ -1,7 +1,5 @@
 """A repair cannot know the epoch of a topic that was created again, and gives it another."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

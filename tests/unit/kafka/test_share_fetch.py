@@ -1,7 +1,5 @@
 """How the members of a share group take and acknowledge messages."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The members, settings and administration of share groups."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """A share session is found on any connection of its user, and a response keeps to its size."""
 
-from __future__ import annotations
-
 import asyncio
 from copy import copy
 

@@ -1,7 +1,5 @@
 """Requests share their questions to the cluster's coordinator, and commits do not depend on it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

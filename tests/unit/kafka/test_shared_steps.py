@@ -1,7 +1,5 @@
 """The changes of a group share their records and targets, and none pays for the whole group."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import contextmanager

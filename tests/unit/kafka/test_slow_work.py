@@ -1,7 +1,5 @@
 """Slow work neither outlives its server nor keeps a Fetch from making progress."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

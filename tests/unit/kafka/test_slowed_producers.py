@@ -1,7 +1,5 @@
 """A whole service whose archive is slower than its producers, with sizes at a thousandth."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import asynccontextmanager

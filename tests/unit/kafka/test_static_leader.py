@@ -1,7 +1,5 @@
 """A static leader that returns gets its old assignment, so the coordinator looks for new partitions."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 

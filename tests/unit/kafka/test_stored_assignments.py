@@ -1,7 +1,5 @@
 """A static member's restart rebalances nobody, even after its coordinator has changed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

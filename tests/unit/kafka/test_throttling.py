@@ -1,7 +1,5 @@
 """A rate quota delays Kafka producers. It never refuses, drops or reorders their batches."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The groups of a token on the Kafka port."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.kafka.acl_kit import acl, logs_in
 from tests.unit.kafka.service_kit import batch, produce_request

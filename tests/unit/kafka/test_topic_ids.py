@@ -1,7 +1,5 @@
 """A request that names a topic by id reaches that topic, and never another one of its name."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Each topic setting is applied, harmless, shown as not enforced, or refused by name."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What operators see of transactions, and how they abort one, with each log on another member."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

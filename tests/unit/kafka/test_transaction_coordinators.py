@@ -1,7 +1,5 @@
 """When a coordinator answers at once, when it waits, and when it must not answer at all."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

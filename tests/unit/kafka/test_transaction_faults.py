@@ -1,7 +1,5 @@
 """Kafka's transactions under faults: dead and replaced members, full disks, restores."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

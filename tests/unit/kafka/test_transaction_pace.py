@@ -1,7 +1,5 @@
 """Which blocks a transaction's requests reach on a busy log in a distant bucket, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

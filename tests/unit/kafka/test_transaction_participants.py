@@ -1,7 +1,5 @@
 """What partitions and groups ask their coordinator, and when they confirm offsets and markers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

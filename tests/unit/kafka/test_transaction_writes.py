@@ -1,7 +1,5 @@
 """Spare participants and early markers save a transaction writes, and keep it whole."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Kafka's transactions across four members, as a producer sees them on the wire."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import structs
 from tests.unit.kafka.service_kit import batch, produce_request

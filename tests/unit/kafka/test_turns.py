@@ -1,7 +1,5 @@
 """Connections take turns of bounded length, so that a flood delays nobody else for long."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 

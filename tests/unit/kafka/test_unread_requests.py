@@ -1,7 +1,5 @@
 """All requests that have arrived are read before a connection ends, also while reading is paused."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

@@ -1,7 +1,5 @@
 """What is not supported fails at once and is logged."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

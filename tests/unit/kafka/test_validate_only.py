@@ -1,7 +1,5 @@
 """A request with ``validate_only`` gets the answer that the real request would get."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.kafka.service_kit import a_service
 

@@ -1,7 +1,5 @@
 """A Fetch that waits for ``min_bytes`` reads, counts and charges each batch once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A cluster of brokers on virtual time, and a transactional producer that speaks the wire."""
 
-from __future__ import annotations
-
 import itertools
 import struct
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Rewrites requests for the versions that have topic ids, or that take many keys at once."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from woodpecker.kafka.wire import groups_api as groups

@@ -4,8 +4,6 @@
 ``kill_at=n`` dies at its n-th write: just before it takes effect, or just after, unanswered.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path

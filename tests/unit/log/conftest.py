@@ -1,7 +1,5 @@
 """Runs the asynchronous tests and fixtures of some files on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 from woodpecker.testing.virtual import VirtualLoop

@@ -4,8 +4,6 @@ Manifests change by the real transitions in a real catalog, sealed objects are r
 of a segment is a list in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace

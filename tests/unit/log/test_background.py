@@ -1,7 +1,5 @@
 """The worker and its jobs: retention, sealing, deletion, the loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Background work is killed at every write, before and after its effect; the next worker goes on."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 

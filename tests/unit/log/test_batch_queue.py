@@ -1,7 +1,5 @@
 """Batches that share a queue item reach the log as if each had been submitted alone."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 

@@ -1,7 +1,5 @@
 """A writer that is closed leaves no segment open, not even one that it opened for nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Cursors as a user meets them: creation, commits, fencing by generation, retention, deletion."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Files on file systems that lack what most have."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

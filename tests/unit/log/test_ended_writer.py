@@ -1,7 +1,5 @@
 """A writer that has ended says so, and nobody's retry loop spins on it."""
 
-from __future__ import annotations
-
 import pytest
 
 import woodpecker as wp

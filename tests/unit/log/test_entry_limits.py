@@ -1,7 +1,5 @@
 """Headers of an append have a limit, which costs nothing to be told."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

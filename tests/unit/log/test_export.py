@@ -1,7 +1,5 @@
 """Export and import: the same log somewhere else, or a clear error and nothing."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Segments of kind quorum are left to their nodes: told at once, taken over by a client minutes later."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """When a writer holds a block for the clients that it has just answered, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What a follower of an idle log on a bucket costs, and how soon it sees the next entry."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """A segment of large blocks is sealed by adding an index, and keeps its blocks until it is trimmed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Work on segments that others trim meanwhile: pages, registers and blocks go; nobody is disturbed."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any

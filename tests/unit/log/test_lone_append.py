@@ -1,7 +1,5 @@
 """A lone append skips the queue, behaves like any other, and steps back when others write."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

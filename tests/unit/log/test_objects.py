@@ -1,7 +1,5 @@
 """Objects of layers above: never changed, never swept, exported and deleted with their log."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.log.background_kit import World, create, fill
 

@@ -1,7 +1,5 @@
 """Old metadata put beside newer data: it is noticed, nothing is deleted, and a repair helps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The spacing that the owner of a writer sets between blocks."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

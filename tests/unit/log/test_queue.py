@@ -1,7 +1,5 @@
 """The queue's quick way against a plain model: whatever is put in, seqs, sizes and results agree."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

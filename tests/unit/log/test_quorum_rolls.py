@@ -1,7 +1,5 @@
 """Writers of logs of kind quorum go on elsewhere when nodes fail, written to or not."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

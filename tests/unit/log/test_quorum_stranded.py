@@ -1,7 +1,5 @@
 """A writer whose segment can confirm nothing any more closes it as a stranger would, and goes on."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

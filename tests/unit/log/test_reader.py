@@ -3,8 +3,6 @@
 All tests here run on virtual time (see ``conftest.py``).
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """A log is read while its segment is closed, sealed and emptied; sealing is broken off half-way."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

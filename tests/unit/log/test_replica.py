@@ -1,7 +1,5 @@
 """``Log.replica``: following, waiting, and snapshots through crashes, races, damage and copies."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """`LogWriter.roll`: the next segment begins now, by the options as they are."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

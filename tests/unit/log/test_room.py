@@ -1,7 +1,5 @@
 """Back-pressure of a writer: what waits, what is refused, and that whoever was refused gets in."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The small blocks of a closed segment are fetched many at once, which changes nothing that is read."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A failed or killed save leaves no parts, and a snapshot leaves a server its room [C1071]."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

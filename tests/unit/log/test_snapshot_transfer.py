@@ -1,7 +1,5 @@
 """The bytes of snapshots: what is uploaded and downloaded, and what damage and careless engines do."""
 
-from __future__ import annotations
-
 import asyncio
 import mmap
 import os

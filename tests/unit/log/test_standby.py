@@ -1,7 +1,5 @@
 """``open_writer(standby=True)``, on virtual time. A site that cannot reach the store counts as dead."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

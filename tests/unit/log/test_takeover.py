@@ -1,7 +1,5 @@
 """Taking a log over: openers that race, crash at every step, or come too late; claims; what is folded."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

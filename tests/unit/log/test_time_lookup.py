@@ -1,7 +1,5 @@
 """A lookup by time skips nothing that is appended while it searches."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """``verify`` looks at every byte: one flipped bit anywhere is found, and its place is named."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The writer as its user meets it: append, submit, flush, reserve, ready, headers, limits, closing."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any

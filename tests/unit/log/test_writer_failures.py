@@ -1,7 +1,5 @@
 """What becomes of entries when something fails: each one's outcome, the writer's end, resolve()."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from typing import Any

@@ -1,7 +1,5 @@
 """Segments under a writer: rolls by size, blocks and age, stores that are away, answers that are lost."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Producer sessions: repeats, gaps, epochs, what is forgotten, across take-over and failures."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

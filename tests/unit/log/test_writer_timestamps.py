@@ -1,7 +1,5 @@
 """Timestamps as stored: per policy, never falling, across blocks, segments and writers."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

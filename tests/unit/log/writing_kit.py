@@ -1,7 +1,5 @@
 """A store in memory with faults to order, and as many clients of it as a test needs, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

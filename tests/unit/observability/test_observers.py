@@ -1,7 +1,5 @@
 """Each observer takes every name, with the labels and fields the name declares."""
 
-from __future__ import annotations
-
 import logging
 import subprocess
 import sys

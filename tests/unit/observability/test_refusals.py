@@ -1,7 +1,5 @@
 """How much an operator is told of those who are not let in."""
 
-from __future__ import annotations
-
 from woodpecker.observability.refusals import AGAIN_MS, MOST, MOST_OF_ONE, Seldom
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 

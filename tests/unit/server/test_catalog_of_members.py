@@ -1,7 +1,5 @@
 """All members of a cluster serve Kafka's requests from their copies of the catalog."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager

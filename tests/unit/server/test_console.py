@@ -1,7 +1,5 @@
 """Rules of the console: who is let in, what needs attention, what a message survives."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """What the console's reads cost, and whom they delay, on two members and virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import nullcontext

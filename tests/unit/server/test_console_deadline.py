@@ -1,7 +1,5 @@
 """What the console answers if the member's event loop does not finish a request in time."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from unittest.mock import Mock

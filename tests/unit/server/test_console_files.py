@@ -1,7 +1,5 @@
 """The files of the console: what others wrote is what they published, all of it is small, none comes from elsewhere."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """What the console says about consumers whose next messages have been removed."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from types import SimpleNamespace

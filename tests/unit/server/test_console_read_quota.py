@@ -1,7 +1,5 @@
 """The console's reads end in bounded time under a quota on reading, and name that quota."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial

@@ -1,7 +1,5 @@
 """The console's search over partitions: it is bounded, resumable, and honest about the end."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, nullcontext
 from types import SimpleNamespace

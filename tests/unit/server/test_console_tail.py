@@ -1,7 +1,5 @@
 """A live tail resumes without a gap or a repeat, or else says that it could not."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

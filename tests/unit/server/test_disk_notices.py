@@ -1,7 +1,5 @@
 """One disk gives one finding, however many logs it stops or slows."""
 
-from __future__ import annotations
-
 from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.frames import DiskStatus, PchannelStatus
 from woodpecker.streaming.requests import ClusterState, PchannelInfo

@@ -1,7 +1,5 @@
 """Which settings expose a service to other machines, and which names its pages hide."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Options that only shape a new store are not silently ignored on an existing one."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.cli.kit import Cli
 

@@ -1,7 +1,5 @@
 """The HTTP server of a process: what it answers, and what cannot hurt it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

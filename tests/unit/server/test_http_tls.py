@@ -1,7 +1,5 @@
 """The HTTP port with ``--http-tls on``: what it serves, and what a broken client cannot do to it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Metrics of a member and of its journal, whose process has a registry of its own, are one page."""
 
-from __future__ import annotations
-
 from prometheus_client import CollectorRegistry, Counter, Gauge, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 

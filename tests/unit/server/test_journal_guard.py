@@ -1,7 +1,5 @@
 """A journal without a configured secret is as closed as the service, and members need no setting."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A member reads the pages of its own journal directly, whatever proxy is set for the bucket."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import urllib.request

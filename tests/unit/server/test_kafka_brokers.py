@@ -1,7 +1,5 @@
 """All members name the same brokers, because librdkafka drops a broker that a response omits."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Where Kafka's clients are served by default."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.server.roles.kafka import near

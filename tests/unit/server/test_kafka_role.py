@@ -1,7 +1,5 @@
 """A process reports that it serves Kafka's clients only once it does."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

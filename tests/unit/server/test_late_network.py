@@ -1,7 +1,5 @@
 """DNS may answer late after a boot, and a pod keeps its name but gets a new address."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """One node as a process, here in this one: settings, what it tells others, why and how it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

@@ -1,7 +1,5 @@
 """Buffers fit into the memory that a container has."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What the metrics and the console say about mirrors, on two members and virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

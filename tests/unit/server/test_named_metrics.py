@@ -1,7 +1,5 @@
 """Lag, size and throughput by name, as Prometheus would sum them over two members."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """The operator learns that a process is full, with what, and what would help."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A process that waits for its store can be ended, whatever its end makes of the call under way."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A server reports the pauses of its event loop, and collects garbage by the clock."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

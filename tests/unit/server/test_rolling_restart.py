@@ -3,8 +3,6 @@
 All times are virtual, so they count the requests that follow each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import AsyncExitStack, asynccontextmanager

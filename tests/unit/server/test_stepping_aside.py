@@ -1,7 +1,5 @@
 """Kafka's clients do not stay with a member that has stepped aside."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The metrics on which the alerts for corruption and for a filling disk rest."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

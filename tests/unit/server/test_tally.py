@@ -1,7 +1,5 @@
 """A server's own counting shows what Prometheus' library would show."""
 
-from __future__ import annotations
-
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 

@@ -1,7 +1,5 @@
 """What an operator is told of three members that are partly broken, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace

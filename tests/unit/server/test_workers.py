@@ -1,7 +1,5 @@
 """The settings and the metrics of workers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

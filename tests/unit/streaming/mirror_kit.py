@@ -1,7 +1,5 @@
 """A copier for tests, and batches as a Kafka broker would give them to it."""
 
-from __future__ import annotations
-
 import struct
 
 from crc32c import crc32c

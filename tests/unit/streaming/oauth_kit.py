@@ -1,7 +1,5 @@
 """An issuer in memory, and the tokens that it or a forger makes."""
 
-from __future__ import annotations
-
 import hmac
 import json
 import time

@@ -4,8 +4,6 @@ Every member is a candidate for coordinator and has a Kafka broker, which
 ``tests.combinations.stateful.kafka_client.KafkaClient(cluster, topic)`` can use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """ACLs on the native protocol, and how they combine with grants."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """Subscriptions, readers and handles cover the partitions that are added to their channel."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace

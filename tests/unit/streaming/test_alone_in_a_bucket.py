@@ -1,7 +1,5 @@
 """Signs of life of a service of one process, by where its metadata lies."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

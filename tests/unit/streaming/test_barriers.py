@@ -1,7 +1,5 @@
 """Barriers name their partitions, keep one order, and stay what they are wherever they are stored."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """What three members pay for their requests, with and without limits."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """`status` and the console name a slow bucket and an exceeded limit, and a metric has the cost."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The records of a broadcast go once its key need not be remembered, also from a bucket."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

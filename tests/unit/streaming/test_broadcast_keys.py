@@ -1,7 +1,5 @@
 """The key and the positions of a broadcast, when its channels are replaced or restored [C890]."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

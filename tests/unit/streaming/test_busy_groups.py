@@ -1,7 +1,5 @@
 """A cluster counts the requests of groups as load, and spreads it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """``asyncio.run`` cancels all tasks when one calls ``sys.exit``. Every handle still closes."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, suppress
 

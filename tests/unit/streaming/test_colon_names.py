@@ -1,7 +1,5 @@
 """A grant on ``db`` covers its partition ``db:1``, and not a channel of its own that is called ``db:5432``."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """A write with ``unchanged_since`` succeeds only if its keys are unchanged [C1230 to C1238]."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from contextlib import asynccontextmanager, suppress

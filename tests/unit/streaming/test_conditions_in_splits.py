@@ -1,7 +1,5 @@
 """Conditions hold across a split, also for a client that knows nothing of it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

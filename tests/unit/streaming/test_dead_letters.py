@@ -1,7 +1,5 @@
 """Dead letters reach their channel whole and at least once, and can be sent back."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace

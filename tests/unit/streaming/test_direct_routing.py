@@ -1,7 +1,5 @@
 """After a split, clients, brokers and copiers reach each partition at its new leader."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

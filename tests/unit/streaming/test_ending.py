@@ -1,7 +1,5 @@
 """Whoever comes, or still waits, while a part of the service ends is told so; nothing is left running."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

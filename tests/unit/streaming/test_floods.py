@@ -1,7 +1,5 @@
 """A consumer that lags gains on a flood, and one that is slow by itself does not hold it up."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 

@@ -4,8 +4,6 @@ The channels "root", "child" and "grandchild" begin in p0, and end in the logs t
 after. tests/integration/releases/test_released_splits.py runs the real released client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

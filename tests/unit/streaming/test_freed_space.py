@@ -1,7 +1,5 @@
 """A whole service frees space beside a channel that keeps everything, and subscriptions keep working."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What a user gets by each request of the service."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Every reader finds a key's messages in order, although added partitions have moved the key."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

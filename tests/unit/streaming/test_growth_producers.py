@@ -1,7 +1,5 @@
 """A producer keeps each key's order while partitions are added, or else says so [C961, C962]."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The settings of issuers, the ways in which their keys arrive, and how those survive a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import json

@@ -1,7 +1,5 @@
 """Every delivery of a message has the same id, and no other message has it [C1072]."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 

@@ -1,7 +1,5 @@
 """The server's side of reverting a promotion. ``tests/unit/tools/mirror`` has the command's."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace

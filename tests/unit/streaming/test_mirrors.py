@@ -1,7 +1,5 @@
 """The server's side of a mirror. The stateful test of channels compares all its readers."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Native clients and the console wait in turn too, and the wait neither harms nor outlives them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from types import SimpleNamespace

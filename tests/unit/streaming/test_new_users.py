@@ -1,7 +1,5 @@
 """A key or a grant works as soon as the call that made it has returned."""
 
-from __future__ import annotations
-
 from tests.unit.kafka.service_kit import a_service, a_store
 
 from woodpecker.app.streaming import access_of

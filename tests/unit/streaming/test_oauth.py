@@ -1,7 +1,5 @@
 """Which OAuth tokens are accepted, and how the issuer's keys are followed."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A producer's name fences within its channel, whichever channels share a log."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """The bill of a cluster that has shrunk follows its members, and no other cluster is slowed."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from dataclasses import replace

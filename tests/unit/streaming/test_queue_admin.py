@@ -1,7 +1,5 @@
 """Shared subscriptions are listed, measured, changed, reset and deleted, and hold their messages."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Quotas count every way of creating, writing and reading, and only the channels that they name."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """A read point of many partitions takes one request for each member, and misses no write [C30]."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import asynccontextmanager

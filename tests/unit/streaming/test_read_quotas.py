@@ -1,7 +1,5 @@
 """A quota on reading holds for every native reader and the console, on all members together."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A cluster spreads its existing partitions over new members."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from dataclasses import asdict

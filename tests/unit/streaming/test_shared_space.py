@@ -1,7 +1,5 @@
 """Logs that were split read, free, back up and restore what they share."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from functools import partial

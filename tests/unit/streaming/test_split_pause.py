@@ -1,7 +1,5 @@
 """What a leader does between the pause of a split and its decision."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

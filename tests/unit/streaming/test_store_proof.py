@@ -1,7 +1,5 @@
 """A process is talked to only if it has our store: not the original of a copy, not whoever took its address."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.base.runtime.runtime import SystemRuntime

@@ -1,7 +1,5 @@
 """Subscribers add few requests to the bucket, and none while their channel is idle."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Who may use and change a subscription or a queue [C1010]."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

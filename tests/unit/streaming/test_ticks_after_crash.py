@@ -1,7 +1,5 @@
 """After a leader's crash, ticks run ahead of the clock no further than the manual says."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

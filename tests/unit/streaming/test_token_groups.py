@@ -1,7 +1,5 @@
 """Groups from tokens, and several issuers. tests/property compares all decisions with a model."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """A transport that forgets to say who is calling admits nobody."""
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Wall clocks that jump under a running cluster, or were wrong before it started."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The judge on hand-made histories: one good one, and one bad one for every rule."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

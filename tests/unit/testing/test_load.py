@@ -1,7 +1,5 @@
 """The steady load: what it remembers of each append, and the figures of a phase."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

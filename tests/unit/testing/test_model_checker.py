@@ -1,7 +1,5 @@
 """The model checker itself, on worlds small enough to count by hand."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterable
 

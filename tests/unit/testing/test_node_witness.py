@@ -1,7 +1,5 @@
 """The witness of nodes counts toward a quorum only what the segment's writer was told."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """The relay in its place between two ends of loopback: what it holds up, cuts, and lets through again."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """The checker of the fault runs finds each kind of damage, and accepts what is allowed."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """A fault run that has proved nothing fails, and a failure says how to repeat it."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import shlex

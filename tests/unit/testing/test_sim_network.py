@@ -1,7 +1,5 @@
 """What can be done to a network in memory, and that one seed gives one run."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 

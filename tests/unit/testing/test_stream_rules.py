@@ -1,7 +1,5 @@
 """The judge of the streaming service on hand-made histories: a good one, and a bad one for every rule."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

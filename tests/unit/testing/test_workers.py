@@ -1,7 +1,5 @@
 """The orchestrator's side of worker processes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Picks the adapter that a URL of objects or of metadata names."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from pathlib import Path

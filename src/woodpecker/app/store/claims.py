@@ -7,8 +7,6 @@ seen. A storage that predates markers gets one as soon as anything listed in the
 there.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The layout of a store's local directory, and the checks made before it is used."""
 
-from __future__ import annotations
-
 import logging
 import os
 import shlex

@@ -4,8 +4,6 @@ The object store and the metadata store each hold a marker with the same id. Thi
 when a bucket is paired with the wrong metadata, or when two stores share one root.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace

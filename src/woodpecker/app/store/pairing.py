@@ -1,7 +1,5 @@
 """Notes in the bucket which metadata is the current one. ``log/rules/pairing.py`` has the rule [C583]."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

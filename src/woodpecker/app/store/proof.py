@@ -5,8 +5,6 @@ addresses. Each process is asked once to prove that it has our store (``log/rule
 metadata store is unreachable, nodes that have already done so remain usable.
 """
 
-from __future__ import annotations
-
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.log.formats.messages import Prove, Proven, RefusedReply
 from woodpecker.log.metadata.base import MetadataStore

@@ -1,7 +1,5 @@
 """Normalises store URLs as people type them, and strips credentials from URLs that are shared."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import replace

@@ -4,8 +4,6 @@ By default, glibc gives such memory back to the kernel almost at once. The next 
 page fault for every 4 kB, which costs several times as much as filling it.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from functools import partial

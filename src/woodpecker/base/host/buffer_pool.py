@@ -7,8 +7,6 @@ once the buffer protocol proves that no view is left [L60]. Sockets, threads and
 Rust all hold a view while they read, so a view that is kept too long can only cost speed.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """What the development cluster, the benchmarks and the tests need to start a child process."""
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """HTTP requests to Woodpecker's own processes and to a schema registry."""
 
-from __future__ import annotations
-
 import urllib.request
 from http.client import HTTPResponse
 from ssl import SSLContext

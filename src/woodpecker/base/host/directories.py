@@ -1,7 +1,5 @@
 """Creates and syncs directories, so that the names in them survive a power failure."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

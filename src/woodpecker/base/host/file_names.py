@@ -1,7 +1,5 @@
 """Keeps names apart on file systems that ignore case, as those of macOS and Windows do."""
 
-from __future__ import annotations
-
 import base64
 import re
 import sys

@@ -3,8 +3,6 @@
 On other systems no file ever has a tag. Every function may raise OSError.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

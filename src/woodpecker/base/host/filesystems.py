@@ -1,7 +1,5 @@
 """Finds a path's file system. Locks, direct writes and syncs are trusted on known local ones."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Counts the memory that only a full garbage collection of this process can free."""
 
-from __future__ import annotations
-
 
 class Garbage:
     """Whoever drops a large structure with reference cycles adds its size here."""

@@ -1,7 +1,5 @@
 """Finds home directories, which users in containers often do not have."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

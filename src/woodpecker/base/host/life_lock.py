@@ -1,7 +1,5 @@
 """A locked file that shows others on this machine whether its process is still running."""
 
-from __future__ import annotations
-
 import logging
 import os
 from contextlib import suppress

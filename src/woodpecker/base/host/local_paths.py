@@ -1,7 +1,5 @@
 """Guards against mistakes in the files that users name: a URL for a path, or a huge file."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measures the resource use of processes and the machine: CPU time, memory, descriptors, load."""
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig

@@ -1,7 +1,5 @@
 """How much memory this process has, and the part of it that wide windows to a bucket share."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """Reads certificates and private keys from PEM files, however an editor or a shell saved them."""
 
-from __future__ import annotations
-
 import os
 import re
 import tempfile

@@ -8,8 +8,6 @@ of them creates must not lock out the others. Permissions are given through open
 never through paths, because the directory's owner could have put something else at the path.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

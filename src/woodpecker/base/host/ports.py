@@ -5,8 +5,6 @@ processes from choosing it then, we bind the UDP port of the same number. That d
 server, and the system releases it however this process ends.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from collections.abc import Collection

@@ -4,8 +4,6 @@ Neither side has to run Python code for that, so it also works after ``kill -9``
 and while the child holds the interpreter's lock.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -3,8 +3,6 @@
 The search covers the path first, then the folder that ``make servers`` fills in a clone.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Tells loopback addresses from others, and asks the kernel about the end of a connection."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

@@ -1,7 +1,5 @@
 """The one function that makes a file durable. A test checks that no other code syncs by itself."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Refuses what an operating system cannot run, and evens out its signals and standard streams."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

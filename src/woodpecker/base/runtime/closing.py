@@ -1,7 +1,5 @@
 """Support for ``async with`` in classes that have ``aclose``."""
 
-from __future__ import annotations
-
 from typing import Self
 
 

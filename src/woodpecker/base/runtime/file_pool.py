@@ -8,8 +8,6 @@ Time is counted in the ticks of one timer. A call therefore needs no timer of it
 the whole process is not blamed on the disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -16,8 +16,6 @@ The grpcio of conda-forge and of Linux distributions keeps its threads in a shar
 copy would start a second time. It is never copied, and its support of forks is off by default.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import logging

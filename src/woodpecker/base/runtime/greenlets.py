@@ -1,7 +1,5 @@
 """Refuses what would hang once gevent has replaced threads with greenlets."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

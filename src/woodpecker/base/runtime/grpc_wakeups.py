@@ -6,8 +6,6 @@ iteration. About 280 fill the socket, and all calls and streams of the process t
 so this module uses its private parts, and does nothing if they have changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

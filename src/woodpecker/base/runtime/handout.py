@@ -1,7 +1,5 @@
 """Lets a program take items from an event loop one by one, without a thread switch for each."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A call that opens a handle and works with both ``await`` and ``async with``."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType

@@ -1,7 +1,5 @@
 """Throttles background work."""
 
-from __future__ import annotations
-
 from woodpecker.base.runtime.runtime import Runtime
 
 STEP_BYTES, HURRIED_STEP_BYTES = 256 << 10, 1 << 20

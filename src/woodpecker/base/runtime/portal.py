@@ -1,7 +1,5 @@
 """Runs an event loop in its own thread, as the basis of ``woodpecker.blocking``."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref

@@ -1,7 +1,5 @@
 """Fetching ahead: several loads at a time, results in order, bounded in number and bytes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable

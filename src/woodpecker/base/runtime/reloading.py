@@ -5,8 +5,6 @@ modules that use the library are reloaded in place. Other code may still hold th
 That works because a function looks up its globals when it runs, and so finds the new library.
 """
 
-from __future__ import annotations
-
 import builtins
 import os
 import sys

@@ -1,7 +1,5 @@
 """Trying again after a pause that grows with each failure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 

@@ -4,8 +4,6 @@ The simulator passes its own; nothing else in Woodpecker reads a clock, draws a 
 starts a task by itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import secrets

@@ -17,8 +17,6 @@ Costs are estimates from counts, so that a simulation is repeatable. A turn only
 nothing, so whoever waits for one with memory or a lock cannot cause a deadlock.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from enum import StrEnum

@@ -5,8 +5,6 @@ closing client does the same for the senders that were left open, after waiting 
 their entries. When the program exits, nobody could catch an error, so it becomes a warning.
 """
 
-from __future__ import annotations
-
 import asyncio
 import warnings
 import weakref

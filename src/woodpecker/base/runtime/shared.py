@@ -1,7 +1,5 @@
 """Waiting for a task or a future that several callers share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 

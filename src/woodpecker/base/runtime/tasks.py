@@ -1,7 +1,5 @@
 """Owning background tasks, and stopping them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Iterator
 from contextlib import suppress

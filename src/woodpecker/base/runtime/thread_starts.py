@@ -4,8 +4,6 @@ Such a limit often passes, so work in a running process waits for its thread. So
 being opened fails with Unavailable instead, and leaves nothing behind.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

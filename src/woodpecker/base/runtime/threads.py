@@ -4,8 +4,6 @@ A ``Lane`` runs its jobs in order, on one thread at a time. Ten thousand lanes s
 threads, and none keeps a thread for long while others wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

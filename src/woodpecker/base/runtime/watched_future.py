@@ -1,7 +1,5 @@
 """The future that a blocking ``submit`` returns."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Sequence

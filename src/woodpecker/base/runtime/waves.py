@@ -1,7 +1,5 @@
 """Runs many similar operations concurrently, a bounded number at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Cuts the long computations of one reader or connection into turns."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator
 

@@ -4,8 +4,6 @@ Unless it is passed as an argument, the secret comes from the file that ``WOODPE
 names or from ``WOODPECKER_SECRET``. It never comes from a URL.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import field

@@ -1,7 +1,5 @@
 """The current cluster secrets and user key, which are reloaded when their files change."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path

@@ -9,8 +9,6 @@ one. USER is percent-encoded.
 An eavesdropper can replay that one call for ``LIFE_MS``. Only TLS prevents this.
 """
 
-from __future__ import annotations
-
 import hmac
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Sequence

@@ -11,8 +11,6 @@ Kafka's clients use the same protocol. Both sides can also derive ``session_key`
 which an eavesdropper or a man in the middle cannot.
 """
 
-from __future__ import annotations
-
 import hmac
 from base64 import b64decode, b64encode
 from binascii import Error as Base64Error

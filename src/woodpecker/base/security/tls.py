@@ -1,7 +1,5 @@
 """Builds TLS contexts from files, with certificates for nodes and, if required, for clients."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """The sources of a client's OAuth tokens, and their renewal. No error quotes a token."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from base64 import urlsafe_b64decode

@@ -3,8 +3,6 @@
 They have no journals, because the mode is ``object``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

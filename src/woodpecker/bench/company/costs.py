@@ -1,7 +1,5 @@
 """What each member of a simulated cluster costs while its tenants are idle, and what a death costs."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

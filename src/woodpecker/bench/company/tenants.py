@@ -1,7 +1,5 @@
 """Tenants, each with a user, a quota, a topic and a group, who speak Kafka's protocol."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ Run it with ``python -m woodpecker.bench.distant.broadcasts``. Its time is virtu
 depend only on the round trips to the bucket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """Consumers that catch up on one of 32 partitions, on the model of the distant bucket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

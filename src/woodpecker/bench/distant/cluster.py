@@ -1,7 +1,5 @@
 """Three real members, on a distant bucket or in mode ``quorum``."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Sequence

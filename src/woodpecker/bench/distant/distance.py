@@ -1,7 +1,5 @@
 """How long a distant bucket takes to answer, and a count of what it was asked."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import dataclass, field

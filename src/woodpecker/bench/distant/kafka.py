@@ -1,7 +1,5 @@
 """A Kafka producer on the model of the distant bucket. The broker is the product's, without sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Sequence

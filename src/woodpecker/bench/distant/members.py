@@ -1,7 +1,5 @@
 """Three members on the model of the distant bucket, under a steady load of keyed messages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

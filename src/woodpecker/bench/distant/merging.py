@@ -1,7 +1,5 @@
 """A reader that merges two logs by their ticks, on the model of the distant bucket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 Objects are kept compressed, so a run can write many gigabytes if its payloads compress well.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from bisect import bisect_left, bisect_right, insort

@@ -5,8 +5,6 @@ their signatures hold. The server's own time counts towards the delay: a respons
 the drawn time has passed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

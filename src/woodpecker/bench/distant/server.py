@@ -1,7 +1,5 @@
 """One real server whose messages and metadata are in a distant bucket."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

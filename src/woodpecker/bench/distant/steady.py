@@ -1,7 +1,5 @@
 """A steady Kafka producer, which shows how long a change of leaders delays its messages."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Names many topics, and sends to each of them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.runtime.waves import in_waves

@@ -1,7 +1,5 @@
 """Reads the busy topic after a run, and compares it with what the producers were told."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Mapping

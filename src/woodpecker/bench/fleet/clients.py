@@ -1,7 +1,5 @@
 """Plays a fleet with our own clients, in one process. ``Job`` has its arguments and commands."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -4,8 +4,6 @@
 in one process cannot afford. Here, a frame can be sent again as it is, and a timer serves many.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

@@ -1,7 +1,5 @@
 """Fetching and membership in a group, so light that one process can run thousands of consumers."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Plays a fleet with native clients. Each producer and each consumer has a client of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """The fleets, and what a program that plays one has to do."""
 
-from __future__ import annotations
-
 import re
 import struct
 import sys
@@ -243,16 +241,16 @@ def body_of(text: bytes, producer: int, sequence: int, size_bytes: int) -> bytes
     return text[start : start + size_bytes - STAMP.size]
 
 
-_PARSERS: dict[str, tuple[Callable[[str], object], str]] = {
-    "str": (str, "text"),
-    "int": (int, "a whole number"),
-    "float": (float, "a number"),
-    "bool": (lambda text: bool(("false", "true").index(text.lower())), "true or false"),
+_PARSERS: dict[object, tuple[Callable[[str], object], str]] = {
+    str: (str, "text"),
+    int: (int, "a whole number"),
+    float: (float, "a number"),
+    bool: (lambda text: bool(("false", "true").index(text.lower())), "true or false"),
 }
 
 
 def _parsed(owner: type[Fleet | Job], name: str, text: str) -> Any:  # noqa: ANN401  the field's type
-    parse, wanted = _PARSERS[next(str(one.type) for one in fields(owner) if one.name == name)]
+    parse, wanted = _PARSERS[next(field.type for field in fields(owner) if field.name == name)]
     try:
         return parse(text)
     except ValueError:

@@ -1,7 +1,5 @@
 """What a client that adds almost no load sees beside a fleet."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

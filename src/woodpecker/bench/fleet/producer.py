@@ -1,7 +1,5 @@
 """An idempotent producer, so light that one process can run thousands."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import struct

@@ -1,7 +1,5 @@
 """Runs a fleet on each server in turn, and then compares its messages."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

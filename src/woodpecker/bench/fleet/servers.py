@@ -1,7 +1,5 @@
 """Starts, kills and watches the servers of a fleet."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime as dt
 import ipaddress

@@ -1,7 +1,5 @@
 """How long backups of three members on the distant bucket delay a Kafka producer."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from asyncio.subprocess import DEVNULL

@@ -1,7 +1,5 @@
 """What three members pay for a light keyed load: by default, on 16 logs, and under a limit."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Catching up on one of 32 partitions in a distant bucket, on the model and on a real server."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Iterator, Sequence

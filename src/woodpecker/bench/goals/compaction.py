@@ -4,8 +4,6 @@ The messages are written by a server whose archive rests. Each measurement start
 copy of that store, so that no memory of producers is counted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

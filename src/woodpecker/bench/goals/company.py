@@ -1,7 +1,5 @@
 """How the costs of each member grow from 4 to 32 members with 1,000 tenants, in the simulator."""
 
-from __future__ import annotations
-
 import asyncio
 
 from woodpecker.bench.append import Say

@@ -1,7 +1,5 @@
 """What a sharded database waits for on the distant bucket: reads, barriers and a dead writer."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

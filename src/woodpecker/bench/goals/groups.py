@@ -4,8 +4,6 @@ Groups and transactional ids never leave the first logs, so these figures limit 
 The clients share the machine with the server, so each rate is scaled to a full core of the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -4,8 +4,6 @@ Jobs are sent at a fixed rate to four workers, which are written as the manuals 
 with asyncio, and with an acknowledgement for each job.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """How long other clients wait while a large group forms, or while half of a group leaves."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

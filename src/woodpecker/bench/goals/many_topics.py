@@ -1,7 +1,5 @@
 """Ten thousand topics in the distant bucket: a restart after a crash, and an operator's tools."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Sequence

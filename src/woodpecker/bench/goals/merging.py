@@ -1,7 +1,5 @@
 """How late a merge by ticks is after a leader's crash, on the model of a bucket."""
 
-from __future__ import annotations
-
 import asyncio
 
 from woodpecker.bench.append import Say

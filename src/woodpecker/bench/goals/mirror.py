@@ -4,8 +4,6 @@ Both keep running, so that neither start-up nor a cold JVM counts. In turn, each
 topic gets a backlog, and is then timed until the last message has arrived.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

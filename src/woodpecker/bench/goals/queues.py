@@ -4,8 +4,6 @@ Every system has one server, one producer and ten workers, each in a process of 
 counts when the server has confirmed its acknowledgement. Ratios are to the best peer in the row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass

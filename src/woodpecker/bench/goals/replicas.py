@@ -1,7 +1,5 @@
 """How fast a channel's replica catches up and restarts, with one server on the distant bucket."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -3,8 +3,6 @@
 librdkafka sends one request for each partition, so most requests of these loads carry one message.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A row of the table of targets: what is to be reached, and what was measured."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 HEAD = ("| load | measured | limit or peer in the same run | target |", "|---|---|---|---|")

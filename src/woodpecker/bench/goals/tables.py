@@ -1,7 +1,5 @@
 """Reading into Arrow, beside a hand-written loop, and its memory beside that for a tenth of the data."""
 
-from __future__ import annotations
-
 from woodpecker.bench.append import Say
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan

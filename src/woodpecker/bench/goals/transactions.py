@@ -1,7 +1,5 @@
 """Kafka transactions on a directory beside a synced Kafka, and on a distant bucket."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import median
 

@@ -8,8 +8,6 @@ one JSON object with their latencies in seconds: ``received`` in the order of se
 reader, and ``acknowledged``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """The keyed load with librdkafka, as a process of its own. ``clients.py`` describes its input and output."""
 
-from __future__ import annotations
-
 import json
 import os
 import struct

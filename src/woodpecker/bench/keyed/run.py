@@ -1,7 +1,5 @@
 """``bench kafka --partitions N``: the keyed load on ``woodpecker up`` and on a warmed Kafka, in turn."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass

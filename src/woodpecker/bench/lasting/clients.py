@@ -3,8 +3,6 @@
 The only argument is a ``Job`` as JSON. The process prints a ``Progress`` about ten times a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """What ``bench lasting`` sends, and to which servers."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass

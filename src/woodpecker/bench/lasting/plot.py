@@ -1,7 +1,5 @@
 """Draws a lasting load as SVG, with one small chart over time for each figure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from html import escape

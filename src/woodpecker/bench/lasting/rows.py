@@ -5,8 +5,6 @@ times a second. This file also runs as a script on the source tree of an earlier
 to measure that release's client. It therefore imports nothing else of the benchmarks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import hashlib

@@ -1,7 +1,5 @@
 """Runs a lasting load on each server in turn, and then reads its topics again."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

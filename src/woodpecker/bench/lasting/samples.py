@@ -1,7 +1,5 @@
 """Turns the samples of a lasting load into figures, and judges them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import mean

@@ -1,7 +1,5 @@
 """Starts the servers of ``bench lasting``, and asks them what they have used."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

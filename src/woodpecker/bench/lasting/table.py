@@ -1,7 +1,5 @@
 """Records the rows of each server in turn, and prints those over time as a table."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace

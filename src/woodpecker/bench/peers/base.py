@@ -1,7 +1,5 @@
 """What a peer has to offer, and what its driver may need."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

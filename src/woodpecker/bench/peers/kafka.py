@@ -1,7 +1,5 @@
 """Apache Kafka: one broker, synced for every batch, and as it comes."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import threading

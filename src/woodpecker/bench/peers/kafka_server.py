@@ -3,8 +3,6 @@
 Needs ``java`` (25 or newer), and ``mvn`` the first time: it fetches the jars into a cache of ours.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

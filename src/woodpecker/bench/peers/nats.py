@@ -1,7 +1,5 @@
 """NATS JetStream: one server, one stream on disk; a sync for every message, or as it comes: every two minutes."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Sequence

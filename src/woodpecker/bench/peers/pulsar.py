@@ -1,7 +1,5 @@
 """Apache Pulsar, with one broker."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -3,8 +3,6 @@
 It needs ``java`` (25 or newer), and ``mvn`` the first time, which fetches the jars into our cache.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """A Redis server that syncs its append-only file before every answer."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What the benchmark asks of each system's client, so that all of them do the same work."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol

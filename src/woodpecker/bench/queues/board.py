@@ -1,7 +1,5 @@
 """The memory in which workers report to the producer, so that reporting costs no system call."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Each prints a line when it is ready. The producer then reads commands, which are
 method of ``Producer`` and its arguments, and prints each result as a line of JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import pkgutil

@@ -1,7 +1,5 @@
 """Starts the servers, and for each queue one producer and its workers as processes of their own."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Woodpecker's shared subscriptions, through the public asyncio API."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ Batches are published atomically, which lets the server sync once for each of th
 their own pull requests, as the Go client's ``Consume`` does, because nats-py's ``fetch`` is slower.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

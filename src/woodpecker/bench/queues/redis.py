@@ -5,8 +5,6 @@ piece, and responses left as the parser returns them. Each process does nothing 
 its event loop does no harm.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """``woodpecker broadcast send|list|show|resume``. ``broadcast KEY --to a,b`` also sends."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 

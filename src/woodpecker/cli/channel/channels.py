@@ -1,7 +1,5 @@
 """``woodpecker channel create|list|describe|bookmark|alter|delete``."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from contextlib import suppress

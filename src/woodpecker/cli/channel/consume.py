@@ -1,7 +1,5 @@
 """``woodpecker consume`` and ``subscribe``, which print a channel's messages to stdout."""
 
-from __future__ import annotations
-
 import sys
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any

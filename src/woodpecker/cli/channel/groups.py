@@ -1,7 +1,5 @@
 """``woodpecker group list|describe|reset|delete``, which manage Kafka consumer groups."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Annotated, Any

@@ -1,7 +1,5 @@
 """``woodpecker iceberg run|status``, which copy a channel into an Iceberg table."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Iterator

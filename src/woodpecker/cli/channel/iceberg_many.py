@@ -1,7 +1,5 @@
 """Runs a sink for each channel that a pattern selects. One that fails does not stop the others."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable

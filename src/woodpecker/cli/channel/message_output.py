@@ -1,7 +1,5 @@
 """Writes a channel's messages to a byte stream in the requested format."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress

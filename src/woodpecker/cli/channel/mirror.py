@@ -1,7 +1,5 @@
 """``woodpecker mirror run|status|promote|revert``, which copy topics from another cluster."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """The options of the mirror's check, and the way in which commands print its findings."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterable
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Carries out ``woodpecker mirror run --dry-run``."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Carries out ``woodpecker mirror promote``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.cli.channel.mirror_check import CheckOptions, as_json, joined, print_verdict

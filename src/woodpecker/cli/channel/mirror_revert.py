@@ -1,7 +1,5 @@
 """``woodpecker mirror revert``, which goes back to the source of a mirror."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Annotated
 

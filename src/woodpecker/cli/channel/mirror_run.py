@@ -1,7 +1,5 @@
 """Carries out ``woodpecker mirror run``, and prints its progress."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from dataclasses import asdict

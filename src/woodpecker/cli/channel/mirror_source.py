@@ -5,8 +5,6 @@ for that address, so that ``status`` and ``promote`` need no options. Credential
 address that only the service names, because anyone who manages a topic can change that.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import AsyncIterator, Collection

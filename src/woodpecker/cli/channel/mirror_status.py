@@ -1,7 +1,5 @@
 """Carries out ``woodpecker mirror status``."""
 
-from __future__ import annotations
-
 from dataclasses import field
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The options of ``channel create`` and ``channel alter`` for compaction and retention by size."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, astuple
 from typing import TYPE_CHECKING, Annotated
 

@@ -1,7 +1,5 @@
 """``woodpecker produce``, which sends the lines of a file or of stdin to a channel."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Annotated
 

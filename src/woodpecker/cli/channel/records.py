@@ -6,8 +6,6 @@
 Bytes that are not UTF-8 appear as ``payload_base64``, ``key_base64`` or ``properties_base64``.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from binascii import Error as Base64Error
 from binascii import a2b_base64

@@ -1,7 +1,5 @@
 """Sends input lines through a producer, many at a time, and counts those that became durable."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import deque

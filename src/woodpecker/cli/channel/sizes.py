@@ -1,7 +1,5 @@
 """``woodpecker channel list --sizes``, which shows each channel's size and message rate."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial

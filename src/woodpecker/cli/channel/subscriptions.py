@@ -1,7 +1,5 @@
 """``woodpecker subscription list|describe|alter|reset|redrive|delete``."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Annotated, Any
 

@@ -1,7 +1,5 @@
 """``woodpecker transaction list|describe|abort``, which manage Kafka's transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Annotated
 

@@ -1,7 +1,5 @@
 """``woodpecker channel trim``."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 

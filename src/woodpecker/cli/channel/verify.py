@@ -1,7 +1,5 @@
 """``woodpecker channel verify``."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 

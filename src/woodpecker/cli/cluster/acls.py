@@ -1,7 +1,5 @@
 """``woodpecker acl add|remove|list``, which manage the same ACLs as Kafka's tools."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated
 

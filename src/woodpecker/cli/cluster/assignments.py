@@ -1,7 +1,5 @@
 """``woodpecker cluster status``, ``assignment list|move|freeze|policy|add``, ``txn describe``."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 

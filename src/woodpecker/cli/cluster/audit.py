@@ -3,8 +3,6 @@
 The log records refused requests and what was created, deleted, granted or moved.
 """
 
-from __future__ import annotations
-
 import getpass
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator

@@ -1,7 +1,5 @@
 """``woodpecker doctor``, which tests a store and reports what to expect of it."""
 
-from __future__ import annotations
-
 import typer
 
 from woodpecker.cli.common.exits import UNUSABLE

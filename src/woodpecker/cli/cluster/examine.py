@@ -1,7 +1,5 @@
 """The sequence of checks that ``doctor`` runs, and the advice that it derives from them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

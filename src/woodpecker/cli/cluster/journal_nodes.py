@@ -1,7 +1,5 @@
 """Asks LogStore nodes whether they are there, and what they say of themselves."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError

@@ -1,7 +1,5 @@
 """``woodpecker logstore serve``, which runs one LogStore node."""
 
-from __future__ import annotations
-
 import os
 import sys
 from functools import partial

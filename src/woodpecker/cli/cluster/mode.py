@@ -1,7 +1,5 @@
 """``woodpecker cluster mode`` chooses where new messages are written first."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

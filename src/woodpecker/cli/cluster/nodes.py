@@ -1,7 +1,5 @@
 """``woodpecker node list|show|drain|cancel-drain|forget``, for LogStore and streaming nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

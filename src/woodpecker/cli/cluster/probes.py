@@ -1,7 +1,5 @@
 """The tests that ``doctor`` runs on a store. They remove everything that they write."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """``woodpecker quota set|list|remove``, for limits shared by the channels under a prefix."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any

@@ -1,7 +1,5 @@
 """``woodpecker cluster rebalance``, which spreads the existing partitions over all processes."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 

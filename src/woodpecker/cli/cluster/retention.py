@@ -1,7 +1,5 @@
 """``woodpecker cluster retention``, which shows and sets the default retention of Kafka topics."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 

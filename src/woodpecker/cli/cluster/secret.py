@@ -4,8 +4,6 @@ The secret authenticates members to one another, and clients that cannot read th
 ``woodpecker cluster open`` withdraws the demand for it that a repair has made as a precaution.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated
 
 import typer

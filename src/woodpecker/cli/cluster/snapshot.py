@@ -4,8 +4,6 @@ All that can overlap does, so a report needs three round trips to the store. The
 more are optional, and ``Deadline`` can cut them short.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress

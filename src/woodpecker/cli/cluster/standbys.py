@@ -1,7 +1,5 @@
 """Finds the standbys that are too old for ``woodpecker cluster upgrade``."""
 
-from __future__ import annotations
-
 import sys
 
 from woodpecker.app.dialing import make_dialer

@@ -1,7 +1,5 @@
 """``woodpecker status`` shows the members, and which failures a message survives."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Implements ``node list|show|drain|cancel-drain|forget`` for streaming nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Container, Sequence

@@ -1,7 +1,5 @@
 """``woodpecker coordinator serve`` and ``node serve``, which each run one streaming role."""
 
-from __future__ import annotations
-
 import os
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """``woodpecker ui``, which serves the console for a store, with or without a running service."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Annotated
 

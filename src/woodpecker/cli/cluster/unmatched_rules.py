@@ -1,7 +1,5 @@
 """Warns of a new grant or ACL that matches nobody."""
 
-from __future__ import annotations
-
 from woodpecker.cli.cluster import stream_nodes
 from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.session import Session

@@ -1,7 +1,5 @@
 """``woodpecker up``, which runs a whole service or, with ``--advertise``, one cluster member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

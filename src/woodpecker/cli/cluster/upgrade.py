@@ -1,7 +1,5 @@
 """``woodpecker cluster upgrade``, which raises the feature level and activates stored settings."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated
 
 import typer

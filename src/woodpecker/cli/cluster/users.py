@@ -1,7 +1,5 @@
 """``woodpecker user``, which manages users, their keys and passwords, and their grants."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """The options of ``log`` and ``channel`` that describe what is created."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from woodpecker.cli.common.output import warn

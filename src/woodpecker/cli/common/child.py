@@ -1,7 +1,5 @@
 """Runs a server as the child of another one. ``server/child.py`` is the other end."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -8,8 +8,6 @@ A ``CommandGroup`` is a ``typer.Typer``. Its commands also accept the global opt
     app.add_typer(group, name="cursor")
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import re
@@ -72,7 +70,7 @@ class CommandGroup(typer.Typer):
 
 def with_globals(command: Callable[..., None]) -> Callable[..., None]:
     """Give a command the global options that it has not; they change the session in its context."""
-    signature = inspect.signature(command, eval_str=True)
+    signature = inspect.signature(command)
     own = dict(signature.parameters)
     takes_context = "ctx" in own
     if not takes_context:

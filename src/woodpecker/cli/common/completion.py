@@ -1,7 +1,5 @@
 """Shell completion of log and channel names. After a timeout or an error it offers none."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING

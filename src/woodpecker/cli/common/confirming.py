@@ -1,7 +1,5 @@
 """Asks before a command destroys something, and refuses where nobody can be asked."""
 
-from __future__ import annotations
-
 import sys
 from typing import Annotated
 

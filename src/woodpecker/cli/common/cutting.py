@@ -6,8 +6,6 @@
 - ``jsonl``: one JSON object per entry, as ``entry_records.py`` writes it, or an array of them.
 """
 
-from __future__ import annotations
-
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Sequence
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Splits a byte stream into JSON documents: one per line, or multi-line arrays and objects."""
 
-from __future__ import annotations
-
 import re
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator, Mapping

@@ -6,8 +6,6 @@ A payload that is not UTF-8 appears as ``payload_base64``. If any header is not 
 appear as ``headers_base64``.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from binascii import Error as Base64Error

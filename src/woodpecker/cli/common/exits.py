@@ -1,7 +1,5 @@
 """Turns errors into exit codes, with one code for each class of error (docs/reference/cli.md)."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

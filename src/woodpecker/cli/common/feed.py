@@ -4,8 +4,6 @@ A thread that is blocked reading an idle pipe must not keep the process alive af
 a daemon thread and owns nothing but the descriptor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import stat

@@ -1,7 +1,5 @@
 """The input and output formats of entries on the command line. docs/reference/cli.md describes them."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

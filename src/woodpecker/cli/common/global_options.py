@@ -1,7 +1,5 @@
 """The options that every command accepts, before or after its name."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import typer

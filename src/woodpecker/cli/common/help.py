@@ -4,8 +4,6 @@ Typer's own layout imports ``rich``, which doubles the time that ``--help`` take
 long words, such as the names of variables, to fit its columns.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import shutil

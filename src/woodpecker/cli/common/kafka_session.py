@@ -1,7 +1,5 @@
 """Connects the commands that speak Kafka's protocol to the brokers, with a login and TLS."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated

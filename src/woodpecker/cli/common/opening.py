@@ -1,7 +1,5 @@
 """Opens a log by name, and says what to type instead if the name is a channel's or a pchannel's."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING

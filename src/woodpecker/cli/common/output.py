@@ -1,7 +1,5 @@
 """Prints results, either as JSON with stable fields or as text for people."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

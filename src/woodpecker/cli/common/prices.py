@@ -1,7 +1,5 @@
 """The price flags shared by all commands that estimate costs."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

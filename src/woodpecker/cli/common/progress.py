@@ -1,7 +1,5 @@
 """A progress bar that appears only on a terminal."""
 
-from __future__ import annotations
-
 from typing import Any, Self, TextIO
 
 

@@ -1,7 +1,5 @@
 """Signal handling, logging and shutdown for every command that runs until it is stopped."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

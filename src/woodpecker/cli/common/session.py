@@ -1,7 +1,5 @@
 """The settings, client and event loop of one invocation of the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

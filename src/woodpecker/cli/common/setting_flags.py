@@ -1,7 +1,5 @@
 """Generates a command's flags from the table of settings in ``config/table.py``."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Sequence
 from typing import Annotated
@@ -16,7 +14,7 @@ def with_settings(names: Sequence[str]) -> Callable[[Callable[..., None]], Calla
     """Give a command a flag per setting; those given arrive as the dict ``flags``, by setting name."""
 
     def decorate(command: Callable[..., None]) -> Callable[..., None]:
-        signature = inspect.signature(command, eval_str=True)
+        signature = inspect.signature(command)
         own = [p for p in signature.parameters.values() if p.name != "flags"]
         by_parameter = {name.rpartition(".")[2]: SETTINGS[name] for name in names}
         flags = [_flag(parameter, setting) for parameter, setting in by_parameter.items()]

@@ -1,7 +1,5 @@
 """Selects a command's input: a file, stdin, or texts on the command line."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.errors import InvalidRequest

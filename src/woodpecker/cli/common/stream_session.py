@@ -1,7 +1,5 @@
 """Connects a command to the streaming service, at the given addresses or those in the store."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

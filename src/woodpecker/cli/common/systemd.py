@@ -1,7 +1,5 @@
 """Notifies systemd of readiness, liveness and shutdown (sd_notify(3))."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

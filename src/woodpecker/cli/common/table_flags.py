@@ -1,7 +1,5 @@
 """The flags of ``read`` and ``consume`` for the formats ``parquet`` and ``arrow``."""
 
-from __future__ import annotations
-
 import sys
 from enum import StrEnum
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Writes a table to a byte stream as a Parquet file or an Arrow IPC file."""
 
-from __future__ import annotations
-
 import io
 import os
 import stat

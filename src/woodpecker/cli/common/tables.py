@@ -1,7 +1,5 @@
 """Formats tables as text, at full width for a pipe and fitted to the width of a terminal."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest

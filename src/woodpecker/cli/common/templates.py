@@ -1,7 +1,5 @@
 """Implements ``--template '%o %k %v'``, which formats each entry or message as one line."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime

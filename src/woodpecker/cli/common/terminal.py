@@ -4,8 +4,6 @@ If stdout is a terminal, ``cli/main.py`` replaces it with an ``EscapedText`` for
 Pipes and files get the exact bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, TextIO
 

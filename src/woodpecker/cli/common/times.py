@@ -1,7 +1,5 @@
 """Interprets the sizes, durations and timestamps that are given in options and input files."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Each of these combinations is harmless and has always been accepted, so it is no
 combination that would write something other than what was asked for is refused by its command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reports a usage error in one line, together with what to type instead."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

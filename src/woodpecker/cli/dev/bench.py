@@ -1,7 +1,5 @@
 """``woodpecker bench``, which measures the documented figures beside the back end's own limit."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """``woodpecker bench lasting``, which turns its flags into the plan of a load or of a fleet."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from pathlib import Path

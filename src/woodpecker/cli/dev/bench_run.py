@@ -1,7 +1,5 @@
 """What all ``woodpecker bench`` commands share: choosing the target and reporting the result."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os
@@ -104,9 +102,9 @@ class Run:
 
 def measuring(command: Callable[..., None]) -> Callable[..., None]:
     """Give ``command`` the flags of ``Run``; they arrive as its parameter ``run``."""
-    signature = inspect.signature(command, eval_str=True)
+    signature = inspect.signature(command)
     own = [p for p in signature.parameters.values() if p.name != "run"]
-    common = list(inspect.signature(Run, eval_str=True).parameters.values())
+    common = list(inspect.signature(Run).parameters.values())
     names = [p.name for p in common]
 
     def wrapper(**values: Any) -> None:  # noqa: ANN401  whatever typer has read

@@ -1,7 +1,5 @@
 """``woodpecker dev cluster``, which runs a whole cluster as real processes on this machine."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated

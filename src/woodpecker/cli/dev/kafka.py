@@ -1,7 +1,5 @@
 """``woodpecker dev kafka``, which runs the test broker for the tests of any language."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Sequence

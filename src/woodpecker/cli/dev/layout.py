@@ -1,7 +1,5 @@
 """Plans the processes of a development cluster, and stores the plan in ``cluster.json``."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """Starts, awaits, monitors and stops the processes of a development cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """``woodpecker append``, which appends the contents of a file or of stdin to a log as entries."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Annotated
 

@@ -1,7 +1,5 @@
 """Appends batches through a writer, several at a time, and counts what became durable."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import deque

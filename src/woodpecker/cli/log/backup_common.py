@@ -1,7 +1,5 @@
 """What ``woodpecker backup``, ``backups`` and ``restore`` have in common."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable, Container
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``woodpecker backup``, and the group ``backups`` for the backups in a place."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from contextlib import suppress

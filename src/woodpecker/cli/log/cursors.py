@@ -1,7 +1,5 @@
 """``woodpecker cursor list|show|commit|delete``."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated
 
 import typer

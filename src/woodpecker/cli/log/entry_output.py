@@ -1,7 +1,5 @@
 """Writes a log's entries to a byte stream, one batch at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from typing import BinaryIO

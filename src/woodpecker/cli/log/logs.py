@@ -1,7 +1,5 @@
 """``woodpecker log create|list|describe|alter|end|delete``."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Iterable, Mapping, Sequence

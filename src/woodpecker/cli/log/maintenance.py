@@ -1,7 +1,5 @@
 """``woodpecker log trim|verify|gc|recover``, the maintenance commands for a log."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 

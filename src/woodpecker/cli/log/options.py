@@ -1,7 +1,5 @@
 """Generates flags for a log's options from the table of bounds in ``log/rules/options.py``."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Annotated
@@ -19,7 +17,7 @@ MOST_CHOICES = 3
 
 def with_log_options(command: Callable[..., None]) -> Callable[..., None]:
     """Give ``command`` a flag per log option; those given arrive as the dict ``options``."""
-    signature = inspect.signature(command, eval_str=True)
+    signature = inspect.signature(command)
     own = [p for p in signature.parameters.values() if p.name != "options"]
     flags = [
         inspect.Parameter(

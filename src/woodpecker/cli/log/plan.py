@@ -1,7 +1,5 @@
 """``woodpecker plan``, which estimates what a log would need and cost in each mode."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Annotated, Any
 

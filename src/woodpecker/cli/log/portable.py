@@ -1,7 +1,5 @@
 """``woodpecker export`` and ``import``, for one log as a file."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Parses the log positions given to ``--from`` and ``--to``."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """``woodpecker read``, which prints a log's entries to stdout."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Annotated
 

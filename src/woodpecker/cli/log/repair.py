@@ -1,7 +1,5 @@
 """``woodpecker repair``, which rebuilds old or lost metadata from the data."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 

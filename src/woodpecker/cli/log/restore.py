@@ -1,7 +1,5 @@
 """``woodpecker restore``, for a whole backup or for some of its logs and channels."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Inspects the copies of a ``quorum`` segment by asking each node for its own."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

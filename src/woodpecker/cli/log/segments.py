@@ -1,7 +1,5 @@
 """``woodpecker segment list|show|fence|seal``, for a log's segments of any kind."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer

@@ -1,7 +1,5 @@
 """A client's connection to one broker, Kafka's or our own, using the server's message tables."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """The connections of an administrative client to all brokers of a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Sequence

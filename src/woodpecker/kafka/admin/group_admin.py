@@ -1,7 +1,5 @@
 """Administers consumer groups over Kafka's protocol, so it works with any Kafka broker."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Sends requests to the brokers of a cluster, and replaces the connections that break."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence

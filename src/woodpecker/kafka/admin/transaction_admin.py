@@ -1,7 +1,5 @@
 """Administers transactions over Kafka's protocol, so it works with any Kafka broker."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

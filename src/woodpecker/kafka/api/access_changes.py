@@ -1,7 +1,5 @@
 """Stores the changes that Kafka's clients make to ACLs and passwords."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.errors import WoodpeckerError

@@ -3,8 +3,6 @@
 Grants are listed as ACLs too, but only ``woodpecker user`` can change them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 

@@ -1,7 +1,5 @@
 """Reads and changes the settings of brokers for the handlers in ``configs.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from woodpecker.kafka.api.described_settings import OF_BROKER, OF_CLUSTER, described

@@ -1,7 +1,5 @@
 """Handles DescribeCluster and DescribeLogDirs."""
 
-from __future__ import annotations
-
 from woodpecker.kafka.api.login import check
 from woodpecker.kafka.api.operations import cluster_operations
 from woodpecker.kafka.context import RequestContext

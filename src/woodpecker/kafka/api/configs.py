@@ -1,7 +1,5 @@
 """Handles DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from woodpecker.base.runtime.waves import in_waves

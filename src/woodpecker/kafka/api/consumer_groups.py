@@ -1,7 +1,5 @@
 """Handles ConsumerGroupHeartbeat and ConsumerGroupDescribe, the consumer protocol of KIP-848."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Presents settings with their defaults and sources, for DescribeConfigs and CreateTopics."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from woodpecker.kafka.broker_settings import BrokerSettings

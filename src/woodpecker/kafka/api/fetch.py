@@ -12,8 +12,6 @@ After a move, every consumer of the log asks for metadata and reconnects. Those 
 records for a while learn of the move with an empty answer's priority, so that the busy ones go first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Mapping, Sequence

@@ -6,8 +6,6 @@ the group's name (``login.check_group``). They do not apply to users who have on
 the groups themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Handles the requests that list, describe and delete groups and their offsets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from woodpecker.base.runtime.waves import in_pool

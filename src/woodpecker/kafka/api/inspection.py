@@ -4,8 +4,6 @@ An ordinary batch passes a quick check that builds nothing. Any other is parsed 
 each batch of a topic whose settings concern the keys or times of records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from math import inf
 

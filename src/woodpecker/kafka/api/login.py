@@ -9,8 +9,6 @@ is reported as unknown, except to users who have only ACLs: as in Kafka, they ar
 forbidden, whether or not it exists.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Handles FindCoordinator, JoinGroup, SyncGroup, Heartbeat and LeaveGroup."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

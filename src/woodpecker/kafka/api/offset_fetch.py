@@ -1,7 +1,5 @@
 """Handles OffsetFetch."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 

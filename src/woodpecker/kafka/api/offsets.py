@@ -1,7 +1,5 @@
 """Handles ListOffsets, OffsetForLeaderEpoch and DeleteRecords."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import islice

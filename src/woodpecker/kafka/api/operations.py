@@ -1,7 +1,5 @@
 """Computes the authorized operations that descriptions of topics, groups and the cluster carry."""
 
-from __future__ import annotations
-
 from woodpecker.kafka.api.login import permissions_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.streaming.core.access.acls import CLUSTER_NAME, Operation, Resource

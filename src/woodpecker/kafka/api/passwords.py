@@ -4,8 +4,6 @@ They deal only with passwords. Keys are left out, so that a tool which deletes t
 it does not know leaves them alone.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

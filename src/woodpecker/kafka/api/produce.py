@@ -4,8 +4,6 @@ Batches go to the log in the order of their arrival. A response is sent when all
 request are durable or refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ The coordinator places whole logs, so a client cannot move a partition. A reassi
 change the replication factor that a topic reports (``kafka/topics/replicas.py``), which takes no time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.runtime.waves import in_waves

@@ -1,7 +1,5 @@
 """Chooses Kafka's error code where it depends on the kind of request or on a batch's defect."""
 
-from __future__ import annotations
-
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.kafka_records import BadBatch, Defect
 

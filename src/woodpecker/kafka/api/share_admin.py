@@ -1,7 +1,5 @@
 """Handles the requests that describe, reset and delete the offsets of share groups."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from woodpecker.base.runtime.waves import in_pool

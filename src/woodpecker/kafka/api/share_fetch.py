@@ -1,7 +1,5 @@
 """Handles ShareFetch and ShareAcknowledge, with which share groups take and finish messages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Handles ShareGroupHeartbeat and ShareGroupDescribe, and finds share groups for other handlers."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

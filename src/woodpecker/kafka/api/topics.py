@@ -1,7 +1,5 @@
 """Handles Metadata, DescribeTopicPartitions, CreateTopics, DeleteTopics and CreatePartitions."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -6,8 +6,6 @@ its vcid is among those that were found together with the id.
 A topic that is hidden from the client has an unknown id, and no response reveals its name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 A user sees and aborts the transactions of the transactional ids that they may use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 from functools import partial
 from typing import cast

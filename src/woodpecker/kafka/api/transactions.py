@@ -4,8 +4,6 @@ Every version follows the first protocol for transactions, because the second (K
 advertised as a feature. A producer adds its partitions and groups itself, and keeps its epoch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 

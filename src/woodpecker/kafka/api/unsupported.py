@@ -1,7 +1,5 @@
 """Answers for the features that are not supported. Lists are empty, and the rest gets advice."""
 
-from __future__ import annotations
-
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.wire.apis import DESCRIBE_QUORUM, STREAMS_HEARTBEAT, Api
 from woodpecker.kafka.wire.cluster_api import (

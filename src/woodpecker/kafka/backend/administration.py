@@ -1,7 +1,5 @@
 """Serves Kafka's tools that administer the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from woodpecker.kafka.backend.topics import ChannelTopics

@@ -1,7 +1,5 @@
 """Appends the record batches of Kafka producers to the log of a pchannel, a turn at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from collections import defaultdict

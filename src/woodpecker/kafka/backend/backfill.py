@@ -5,8 +5,6 @@ old part of the log finds them all, and its result becomes the first part of the
 is done once, by whichever node leads the log when the offsets are first needed.
 """
 
-from __future__ import annotations
-
 import logging
 from array import array
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tracks which members serve Kafka and their advertised addresses, in one record in the store."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

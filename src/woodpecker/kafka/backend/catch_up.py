@@ -8,8 +8,6 @@ Partitions that are read from the archive share nothing. A Fetch waits only brie
 just starts the reads of the others, so that those run side by side.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ with a commit marker at the last of them. Connect and Streams wait until their p
 end of a partition, and would otherwise wait forever.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """What the partitions of one log have in common."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.node.leader import PchannelLeader
 
 

@@ -1,7 +1,5 @@
 """Finds partitions by topic name and index."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -3,8 +3,6 @@
 Clients drop the records below the offset that they asked for, so a batch may begin anywhere.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 
 from woodpecker.streaming.codec.broadcast_origin import has_origin

@@ -1,7 +1,5 @@
 """Serves a channel as a Kafka partition."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Generator
 from functools import partial

@@ -3,8 +3,6 @@
 A share group reads each partition through the work queue that has the group's name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Container, Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Translates refusals of the streaming service into Kafka's error codes."""
 
-from __future__ import annotations
-
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.quotas import QUOTA

@@ -1,7 +1,5 @@
 """Makes a share session a worker of a queue."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain

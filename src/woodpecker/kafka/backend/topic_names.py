@@ -1,7 +1,5 @@
 """Finds topics by the vcids of their partitions, under which groups store their offsets."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from woodpecker.kafka.backend.topics import Topics

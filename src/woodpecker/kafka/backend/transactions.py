@@ -1,7 +1,5 @@
 """Runs Kafka's transactions on the streaming node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 

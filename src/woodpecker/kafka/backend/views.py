@@ -1,7 +1,5 @@
 """Follows the tail of a channel on behalf of Kafka consumers."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 

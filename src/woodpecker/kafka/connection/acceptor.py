@@ -4,8 +4,6 @@ The event loops' own servers cannot do that. They accept one connection in each 
 thousands, and go on until the process has no descriptor left for its store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

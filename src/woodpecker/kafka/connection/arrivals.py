@@ -4,8 +4,6 @@ Clients give up a connection after about ten seconds, and open another. In a lon
 oldest would thus serve only clients that have left, and the line would never get shorter.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from typing import NamedTuple

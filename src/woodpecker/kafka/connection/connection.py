@@ -1,7 +1,5 @@
 """The connection of one Kafka client: its turns, the order of its responses, and its end."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

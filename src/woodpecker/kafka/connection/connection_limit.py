@@ -1,7 +1,5 @@
 """Decides how many connections of Kafka's clients one process takes."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from woodpecker.base.text import counted

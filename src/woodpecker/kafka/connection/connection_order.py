@@ -1,7 +1,5 @@
 """Keeps transactional producers from going back to an older connection [C72]."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from hashlib import blake2b
 

@@ -1,7 +1,5 @@
 """Cuts the bytes of one Kafka connection into requests."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from msgspec import Struct

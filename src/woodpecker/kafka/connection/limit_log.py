@@ -1,7 +1,5 @@
 """Log lines about limits that Kafka clients hit. Clients retry fast, so repeats are left out."""
 
-from __future__ import annotations
-
 import logging
 
 from woodpecker.kafka.connection.session import KafkaConnectionState

@@ -4,8 +4,6 @@ librdkafka sends one request for each partition. Such requests differ only in th
 and their records, so everything else, the *envelope*, is decoded once and then found by its bytes.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from functools import partial

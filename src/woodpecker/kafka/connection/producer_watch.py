@@ -3,8 +3,6 @@
 It looks at each connection once a second, so a request pays nothing for it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """Tells the scheduler the kind of each Kafka request, and estimates its time on the event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.runtime.scheduler import Kind

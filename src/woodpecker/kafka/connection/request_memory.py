@@ -4,8 +4,6 @@ A request that keeps others waiting moves to the part of the budget for slow req
 delays only other slow ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.kafka.connection.frame_reader import GROWTH, FrameReader

@@ -12,8 +12,6 @@ Where the logs are on disks, a connection may be writing no more than a native s
 keeps a disk busy, and anything more would only queue in front of the other producers' messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import NamedTuple
 

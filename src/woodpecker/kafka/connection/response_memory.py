@@ -1,7 +1,5 @@
 """Holds memory for the records of one Kafka connection, from before they are read until they are sent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Tools often send one request for each topic or group, and each takes several writes to the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Iterable
 from typing import Any

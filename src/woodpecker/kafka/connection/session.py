@@ -1,7 +1,5 @@
 """The state that is kept for each Kafka connection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import field

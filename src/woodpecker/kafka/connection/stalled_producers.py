@@ -6,8 +6,6 @@ found no coordinator. Closing a connection makes it look again, provided that it
 ordinary one, which is not reserved for its transaction coordinator. Other clients just reconnect.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Protocol

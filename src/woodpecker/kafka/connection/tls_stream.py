@@ -5,8 +5,6 @@ and discard what they hold when the stream ends. This one passes on all that it 
 socket itself, so a connection ends in the same way with and without TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable, Iterable

@@ -7,8 +7,6 @@ A crowd that polls also slows a move, each step of which waits for the event loo
 such answers wait for its end, and a crowd's a little longer, until the busy consumers have reconnected.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

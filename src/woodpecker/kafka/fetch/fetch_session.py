@@ -7,8 +7,6 @@ A session belongs to its connection. A client that reconnects is told that its s
 and starts a new one with a full request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence, Sized
 from itertools import compress, count
 from operator import attrgetter, ne

@@ -10,8 +10,6 @@ A topic's entry also stands for the permission to read it, so ``revalidate`` dro
 rules of access or the login have changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

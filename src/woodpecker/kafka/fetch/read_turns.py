@@ -1,7 +1,5 @@
 """Divides one connection's turns under the quotas on reading among its partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from woodpecker.streaming.auth.read_rates import Reader

@@ -1,7 +1,5 @@
 """The group coordinator, which runs the rules in ``groups`` for each consumer group."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

@@ -4,8 +4,6 @@ A client sends its next heartbeat only after the response to the last one, and r
 order. So a group member whose heartbeat is held up looks dead, although the delay is the server's.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from typing import Any

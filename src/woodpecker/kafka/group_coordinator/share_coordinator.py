@@ -1,7 +1,5 @@
 """The coordinator of share groups, which keeps their members and creates their queues."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Mapping, Sequence

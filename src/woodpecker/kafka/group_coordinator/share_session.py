@@ -1,7 +1,5 @@
 """The share sessions of a server, and the acknowledgements in their requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from itertools import groupby

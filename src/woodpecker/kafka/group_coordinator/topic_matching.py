@@ -1,7 +1,5 @@
 """Finds the topics that the subscriptions of group members name or match."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Divides partitions among the members of a group that uses the consumer protocol. Pure."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -12,8 +12,6 @@ Unlike in Kafka, a member's epoch changes only when it gains or releases partiti
 therefore writes nothing for members that it does not affect, and does not abort their transactions.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from dataclasses import field, replace

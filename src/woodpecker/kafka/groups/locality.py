@@ -3,8 +3,6 @@
 A member's zone is its ``client.rack``. A partition is *local* if its leader is in that zone.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Mapping, Sequence
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """The members of a classic group, indexed so that no request has to visit them all. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

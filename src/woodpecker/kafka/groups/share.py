@@ -5,8 +5,6 @@ fencing. They are therefore kept only in memory. A new coordinator admits each m
 heartbeat, in which clients repeat their subscription after any error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """The settings of share groups: which values each accepts, and what it means. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Reads and writes the metadata in which classic consumers name their topics and partitions. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ Each member's topics depend on its user's permissions, which only its own heartb
 the others are *expected* to find the same, and the target assignment reserves their shares.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic

@@ -1,7 +1,5 @@
 """Keeps the partitions of topics encoded for Metadata, which every new client asks for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 
 from woodpecker.kafka.topics.values import Topic

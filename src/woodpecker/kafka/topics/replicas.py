@@ -6,8 +6,6 @@ take a partition to be local in the rack of every listed replica (KIP-881), so a
 the leader's zone. Where that zone has too few live brokers, they are repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import cycle, islice
 

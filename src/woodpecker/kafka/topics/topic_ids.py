@@ -1,7 +1,5 @@
 """Converts between Kafka's topic ids and the vcid of a topic's partition 0 [C82]."""
 
-from __future__ import annotations
-
 import hashlib
 from functools import lru_cache
 

@@ -4,8 +4,6 @@ Everything here is pure. The manual is tested against the table ``SETTINGS``, an
 ``streaming/core/channels/topic_attributes.py`` stores the values.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from difflib import get_close_matches

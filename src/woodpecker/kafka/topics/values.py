@@ -1,7 +1,5 @@
 """Describes topics, partitions and brokers, and says which names a topic may have. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import field

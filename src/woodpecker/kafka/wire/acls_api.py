@@ -1,7 +1,5 @@
 """The messages that describe, create and delete ACLs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.kafka.wire.tables import Int8, Int16, Int32, Text, message, since

@@ -1,7 +1,5 @@
 """The supported Kafka APIs by key, with their messages and versions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The messages of a login after version 0 of SaslHandshake: a length and a token, without a request's header."""
 
-from __future__ import annotations
-
 from woodpecker.kafka.wire.apis import APIS, SASL_AUTHENTICATE
 from woodpecker.kafka.wire.frames import SIZE, Request
 from woodpecker.kafka.wire.session_api import SaslAuthenticateRequest, SaslAuthenticateResponse

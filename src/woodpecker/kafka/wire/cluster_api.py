@@ -1,7 +1,5 @@
 """The messages that describe the cluster, its log directories, client quotas and client metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.kafka.wire.tables import (

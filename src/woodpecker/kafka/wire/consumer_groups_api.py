@@ -1,7 +1,5 @@
 """The messages of the consumer protocol (KIP-848)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.kafka.wire.tables import Bool, Int8, Int16, Int32, Text, Uuid, message, since

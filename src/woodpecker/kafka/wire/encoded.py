@@ -1,7 +1,5 @@
 """Arrays that stay encoded, for requests that repeat hundreds of unchanged elements."""
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable, Sequence

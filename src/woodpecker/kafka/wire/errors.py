@@ -3,8 +3,6 @@
 See https://kafka.apache.org/protocol#protocol_error_codes
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

@@ -1,7 +1,5 @@
 """Reads and writes the frames of Kafka's protocol: a length, a header and a message."""
 
-from __future__ import annotations
-
 import functools
 import struct
 from collections.abc import Callable

@@ -9,8 +9,6 @@ only the two ``_message`` methods and ``_rows`` know where a message ends. The f
 differ in just these two respects: lengths are varints, and every message ends with tagged fields.
 """
 
-from __future__ import annotations
-
 import linecache
 import struct
 from collections.abc import Iterator, Sequence

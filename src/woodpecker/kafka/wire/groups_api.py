@@ -1,7 +1,5 @@
 """Groups of consumers: their members, and the offsets they commit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.kafka.wire.tables import (

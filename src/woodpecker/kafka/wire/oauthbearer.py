@@ -1,7 +1,5 @@
 """The messages of the SASL mechanism OAUTHBEARER (RFC 7628)."""
 
-from __future__ import annotations
-
 import re
 
 from woodpecker.kafka.wire.tables import Malformed

@@ -3,8 +3,6 @@
 A client whose connection is closed instead sends the same request again until it times out.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Generator
 

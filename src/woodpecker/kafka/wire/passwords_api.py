@@ -1,7 +1,5 @@
 """The messages that describe and change the SCRAM credentials of users."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.kafka.wire.tables import Blob, Int8, Int16, Int32, Text, message

@@ -1,7 +1,5 @@
 """The messages that reassign partitions and elect leaders."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.kafka.wire.cluster_api import TopicPartitions

@@ -1,7 +1,5 @@
 """What a connection begins with: versions, and the login."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated
 

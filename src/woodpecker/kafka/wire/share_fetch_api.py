@@ -1,7 +1,5 @@
 """The messages with which the members of a share group fetch and acknowledge (KIP-932)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import field
 

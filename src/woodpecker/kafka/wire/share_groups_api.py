@@ -1,7 +1,5 @@
 """The messages that the coordinator of a share group handles (KIP-932)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.kafka.wire.consumer_groups_api import Assignment, NamedAssignment

@@ -9,8 +9,6 @@ Input from clients is not trusted. A length beyond the frame, or more elements t
 have, raises ``Malformed`` before any memory is allocated for it.
 """
 
-from __future__ import annotations
-
 import types
 import typing
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The messages of ListTransactions, DescribeTransactions, DescribeProducers and WriteTxnMarkers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated
 

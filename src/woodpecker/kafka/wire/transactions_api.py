@@ -1,7 +1,5 @@
 """The messages with which producers run transactions. InitProducerId is in ``records_api.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.kafka.wire.groups_api import TopicErrors

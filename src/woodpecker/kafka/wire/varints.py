@@ -1,7 +1,5 @@
 """Reads and writes what flexible versions add: unsigned varints and tagged fields (KIP-482)."""
 
-from __future__ import annotations
-
 ELEMENTS_MAX = 500_000  # in all arrays and tagged fields of a frame together
 NO_TAGS = b"\0"
 _ONE_BYTE = [bytes([value]) for value in range(0x80)]

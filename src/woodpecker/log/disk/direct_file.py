@@ -5,8 +5,6 @@ O_DIRECT is refused, the file is opened with O_DSYNC, so each buffered write is 
 returns. macOS has no O_DIRECT and its O_DSYNC stops at the drive's cache, so it always syncs.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

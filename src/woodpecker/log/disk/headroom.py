@@ -1,7 +1,5 @@
 """Measures a disk, and keeps a part of it in a file. ``log/rules/disk_space.py`` has the rules. Blocks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import suppress

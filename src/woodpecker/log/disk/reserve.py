@@ -1,7 +1,5 @@
 """Room kept on a disk for changes of metadata: without any, nothing can be deleted on a full disk. Blocks."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

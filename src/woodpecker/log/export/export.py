@@ -1,7 +1,5 @@
 """Export: one log, as it is now, in one portable, verified file (``log/formats/export_file.py``)."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Where an export goes: the interface, and the output that writes one file."""
 
-from __future__ import annotations
-
 import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable

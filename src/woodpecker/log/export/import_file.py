@@ -5,8 +5,6 @@ and the second writes the sealed objects. Until the last CAS the name is only re
 interrupted import is cleaned up like an interrupted deletion.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import logging

@@ -5,8 +5,6 @@ joined. All of it is laid out in docs/reference/formats.md. Work is done per blo
 runs over small entries when a block is packed (``packing.py``) or read.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from itertools import accumulate, chain, pairwise

@@ -1,7 +1,5 @@
 """Checksum of a whole object or file, in one pass over its parts: XXH3-128 as 32 hex digits."""
 
-from __future__ import annotations
-
 from xxhash import xxh3_128
 
 from woodpecker.log.formats.compression import Buffer

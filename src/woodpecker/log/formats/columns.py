@@ -4,8 +4,6 @@ Each variable column begins with its own length, so one can be read without the 
 every length against the bytes at hand before they allocate anything.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from collections.abc import Iterable, Sequence

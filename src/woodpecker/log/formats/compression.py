@@ -1,7 +1,5 @@
 """Compression of whole block bodies: none, zstd, lz4. Bounded by the raw length the header states."""
 
-from __future__ import annotations
-
 import zstandard
 
 from woodpecker.errors import Corrupt, InvalidRequest

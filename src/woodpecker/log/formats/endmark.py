@@ -10,8 +10,6 @@ that finds one reads the manifest.
 A mark has a fixed size, smaller than any block, so a listing can tell the two apart by size.
 """
 
-from __future__ import annotations
-
 import struct
 from zlib import crc32
 

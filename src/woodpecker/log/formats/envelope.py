@@ -7,8 +7,6 @@ Callers make their decoders when they are imported. msgspec learns a class at it
 second thread that uses the class meanwhile crashes the process.
 """
 
-from __future__ import annotations
-
 import re
 from typing import cast
 

@@ -16,8 +16,6 @@ An import checks the whole file before it writes anything. Blocks name their log
 ``rebase`` gives each block the new log's id and relinks it, but keeps its body, seqs and numbers.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import replace
 

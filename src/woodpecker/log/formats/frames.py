@@ -15,8 +15,6 @@ CRC, length or tag the rest cannot be parsed, so the receiver closes this connec
 payload goes into the buffer from ``allocate``, and can be received directly into it.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from zlib import crc32

@@ -5,8 +5,6 @@ its body is there. The digest (XXH3-128 of bytes 24 to the end as stored) is che
 once: the digest of the block before lies inside the range. Neither protects against a forger.
 """
 
-from __future__ import annotations
-
 import struct
 from zlib import crc32
 

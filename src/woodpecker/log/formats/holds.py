@@ -3,8 +3,6 @@
 The object maps each holder's token to the time when its hold expires, in milliseconds since 1970.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from woodpecker.log.formats.records import Cursor

@@ -31,8 +31,6 @@ own digest, every other one by the digest in the record's header: a record whose
 can still be identified.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum
 from typing import NamedTuple

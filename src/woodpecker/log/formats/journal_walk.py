@@ -11,8 +11,6 @@ can tear only the last group of the last file. There are two kinds of damage:
 In the last group, all damage counts as a scar, and the group is cut off at its first bad record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import NamedTuple
 

@@ -46,8 +46,6 @@ Segments and block numbers have 12 digits, seqs 20, page levels 2, all padded wi
 listings sort by number. Log ids and digests are 32 lower-case hex digits.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The library ``lz4`` decompresses faster, but has no wheels for Python 3.15. Ther
 its place. Each reads what the other writes.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from contextlib import suppress

@@ -10,8 +10,6 @@ connection breaks. Any request may then be repeated, because a node recognizes w
 Never send a different block under a number that was sent before.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from woodpecker.log.rules.ids import NO_BLOCK

@@ -4,8 +4,6 @@ A note holds a manifest without segments. Those of a deletion and of a journal a
 sort after its sealed objects, so that one listing finds both. Older versions ignore them.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

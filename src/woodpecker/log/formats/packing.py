@@ -3,8 +3,6 @@
 Small payloads are joined; large ones are copied one by one into the buffer the caller hands out.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterable
 from itertools import chain

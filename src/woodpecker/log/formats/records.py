@@ -8,8 +8,6 @@ Rule for later versions: a record that uses a field this version does not know i
 higher format. Fields added with a default do not hinder reading what was written before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

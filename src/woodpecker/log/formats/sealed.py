@@ -5,8 +5,6 @@ register at the end E, and a footer of fixed size at the very end. Everything in
 blocks and the register before them: whoever seals the same segment writes the same bytes, up to padding.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from bisect import bisect_left, bisect_right

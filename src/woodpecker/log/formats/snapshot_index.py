@@ -4,8 +4,6 @@ Parts are hashed with SHA-256. With the SHA instructions of today's processors, 
 on one core. BLAKE3 does twice as much, but would be a dependency of every client.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from msgspec.json import Decoder

@@ -1,7 +1,5 @@
 """Checks that a segment's blocks form the chain that the manifest describes, up to its end E."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.errors import Corrupt

@@ -1,7 +1,5 @@
 """Searches buckets, the buffer directory and LogStore nodes for data that is newer than a manifest."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

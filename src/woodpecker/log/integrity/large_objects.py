@@ -1,7 +1,5 @@
 """Reads and checks objects part by part, so that copying one needs little memory."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mapping
 from functools import partial
 from typing import Any

@@ -6,8 +6,6 @@ data is gone, or lies where that manifest does not lead. If a trim cannot be not
 closed segment stays. If a name cannot, its note follows as those of ``option_notes.py`` do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

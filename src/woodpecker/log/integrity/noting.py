@@ -1,7 +1,5 @@
 """Notes the journals in the bucket, and adds the notes that older versions have left out."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -5,8 +5,6 @@ that number is written. So metadata with a lower number and other options is old
 not depend on the bucket: a note that cannot be written follows later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

@@ -6,8 +6,6 @@ blocks are used, unless they have been deleted. The object is either replaced by
 one or left unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from functools import partial

@@ -5,8 +5,6 @@ or host is gone or it is damaged before its end. Everything before the damage is
 possible loss is recorded in the manifest.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Corrupt, NotFound, Unavailable
 from woodpecker.log.environment import Environment

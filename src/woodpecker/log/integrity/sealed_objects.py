@@ -4,8 +4,6 @@ Used where a sealed object is about to become the only copy (read-back, adoption
 Readers use ``segments/sealed.py``.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 

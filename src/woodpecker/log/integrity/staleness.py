@@ -5,8 +5,6 @@ before it calls a name free or missing data damaged, and whenever a manifest has
 seal, trim or alter a log, or to open a segment without closing one, a recent search is enough.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator

@@ -7,8 +7,6 @@ It skips what nobody reads: the bytes after the end of an unsealed file, the
 words in side files, and older versions of a record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from operator import gt

@@ -1,7 +1,5 @@
 """Builds the replies with which a node refuses requests."""
 
-from __future__ import annotations
-
 from woodpecker.errors import Conflict, Fenced, NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.formats.messages import RefusedReply
 from woodpecker.log.rules.ids import NO_BLOCK

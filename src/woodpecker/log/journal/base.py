@@ -3,8 +3,6 @@
 ``maintenance.py`` implements ``Maintenance`` with its own client. The node implements ``Holder``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

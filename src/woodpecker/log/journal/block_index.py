@@ -1,7 +1,5 @@
 """The journal locations of one copy's blocks, in a single array with 32 bytes per block."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterator

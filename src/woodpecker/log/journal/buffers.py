@@ -7,8 +7,6 @@ free buffer is measured at import. An interpreter that does not count views gets
 time.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from mmap import mmap

@@ -3,8 +3,6 @@
 This is only bookkeeping. ``log/rules/segment_copy.py`` decides what a copy accepts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from woodpecker.log.formats.header import BlockHeader

@@ -3,8 +3,6 @@
 Offsets and sizes are whole units of 4096 bytes; buffers handed in are aligned where the disk needs it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Protocol

@@ -6,8 +6,6 @@ lock                    held by the process of the node, for as long as it lives
 <number>.<token>.used   that journal file has old records behind its own (``used_files.py``)
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -9,8 +9,6 @@ write is in progress and syncs are fast (``core.file_rules.Pace``), a small writ
 loop's thread. Requests that arrive meanwhile would have had to wait for it anyway.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

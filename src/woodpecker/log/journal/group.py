@@ -4,8 +4,6 @@ Small records are packed consecutively into an aligned staging buffer. A block t
 buffer (``buffers.py``) is written from there. All parts are whole units.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.log.formats.compression import Buffer

@@ -1,7 +1,5 @@
 """The journal of a node: one sequence of records for all its copies, with group commit."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The rules are in ``log/rules/keeping.py`` and ``log/rules/silent_writers.py``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import heapq

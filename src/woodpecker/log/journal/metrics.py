@@ -4,8 +4,6 @@ Series with the name of a log are bounded: the ``MAX_LOGS`` logs with most un-se
 together are ``log="(others)"``, a name that no log can have.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

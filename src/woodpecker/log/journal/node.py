@@ -5,8 +5,6 @@ requests, the journal makes them durable, ``upkeep.py`` maintains the journal, a
 reads it back at startup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Serves sealed objects to clients that have no access to the bucket."""
 
-from __future__ import annotations
-
 import contextlib
 
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound

@@ -1,7 +1,5 @@
 """The read path of a node. ``log/rules/segment_copy.py`` decides which blocks readers may see."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Coroutine, Sequence

@@ -6,8 +6,6 @@ blocks if any is missing up to the highest number that a record mentions. It the
 before the first hole, and is marked *unsure* (``log/rules/segment_copy.py``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The node answers no request until this has finished. Everything read is synced f
 exist only in the disk's cache.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import zip_longest
 

@@ -1,7 +1,5 @@
 """Settings of one node. Sizes in bytes, times in milliseconds."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.rules.ids import check_name

@@ -4,8 +4,6 @@ The rules are in ``log/rules/silent_writers.py``. Only logs that were written la
 idle log costs neither time nor requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

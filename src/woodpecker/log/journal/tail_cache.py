@@ -1,7 +1,5 @@
 """The newest blocks of a node in memory, for readers at the tail: bounded in bytes, oldest out first."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from woodpecker.log.formats.compression import Buffer

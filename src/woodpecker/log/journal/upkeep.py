@@ -1,7 +1,5 @@
 """Housekeeping for a node's journal: creating, checkpointing, compacting and deleting files."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -13,8 +13,6 @@ do not know marks do the same, so a node also truncates its files when it stops.
 Everything here blocks.
 """
 
-from __future__ import annotations
-
 import os
 from mmap import mmap
 from pathlib import Path

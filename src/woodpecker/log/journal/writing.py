@@ -1,7 +1,5 @@
 """The write path of a node: appends, fences and repairs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -12,8 +12,6 @@ by ``/``; values at most 1 MiB. What goes wrong most often in adapters:
 ``wait_change`` is a hint, not a stream of events: it may return early, and whoever was woken reads the record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol, runtime_checkable
 

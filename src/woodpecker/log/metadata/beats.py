@@ -8,8 +8,6 @@ An outage of the metadata store does not end a session. It ends only if another 
 record over, or if the record disappears and the subclass does not write it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

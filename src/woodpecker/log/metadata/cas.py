@@ -5,8 +5,6 @@ version has moved, the caller's ``decide`` sees the new state and must recognise
 version that moved proves nothing by itself, because somebody else may have written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -6,8 +6,6 @@ Every change is ``core.transitions.apply`` written by compare-and-swap (``cas.py
 closed at my E. A version that moved decides nothing, for a trim may have come between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Rules for keys and values, the same in every metadata store."""
 
-from __future__ import annotations
-
 from woodpecker.errors import InvalidRequest
 
 KEY_MAX_CHARS = 900

@@ -4,8 +4,6 @@ A cursor is removed under a condition, or becomes a record marked deleted where 
 conditional removal: an unconditional or late removal could hit a cursor created anew.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 

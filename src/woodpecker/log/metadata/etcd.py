@@ -5,8 +5,6 @@ after a removal. Reads are linearizable, writes are transactions that
 compare the revision; neither is repeated once its outcome is unclear.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A new channel reads the certificates again, and may reach another node behind the same address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """What a failed call to etcd means: refused for good, refused for now, or unknown."""
 
-from __future__ import annotations
-
 from grpc import StatusCode
 from grpc.aio import AioRpcError
 

@@ -1,7 +1,5 @@
 """Leases of etcd: the server ends them by its own clock, and the key goes with the lease."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Protocol
 

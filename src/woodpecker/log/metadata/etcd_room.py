@@ -1,7 +1,5 @@
 """How much room an etcd has left: once its quota is full it refuses every write."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 
 DEFAULT_QUOTA_BYTES = 2 << 30

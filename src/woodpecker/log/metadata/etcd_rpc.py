@@ -4,8 +4,6 @@ A request goes out only on a connection that stands, so what was certainly not s
 the next endpoint is tried; once a write was sent, a lost reply is ``OutcomeUnknown``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence

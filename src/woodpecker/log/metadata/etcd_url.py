@@ -1,7 +1,5 @@
 """``etcd://user:password@host:port,host:port/prefix?option=value`` to a metadata store."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from urllib.parse import parse_qsl, unquote, urlsplit

@@ -4,8 +4,6 @@ A version is a revision and a digest of the value. A transaction compares only t
 version that was last seen longer ago than a restore takes must first be read again.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from woodpecker.log.formats.records import digest_of

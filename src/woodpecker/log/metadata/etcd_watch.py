@@ -1,7 +1,5 @@
 """Waiting for changes in etcd: all waits of one store share one watch stream."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -3,8 +3,6 @@
 Both are immutable objects under the log id in the log's first storage, named by their content.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Collection
 

@@ -1,7 +1,5 @@
 """Counts what a metadata store is asked: requests by operation and result, latency."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.runtime.runtime import Runtime

@@ -1,7 +1,5 @@
 """The record of a store's last good backup. Backups do not copy it."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from woodpecker.base.runtime.retry import with_retries

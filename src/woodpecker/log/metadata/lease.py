@@ -8,8 +8,6 @@ their times do not overlap while both clocks run at the same rate. A released le
 marked free (no holder) where the store cannot remove under a condition.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Metadata in memory: the reference for every other store, for tests and ``memory://``."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from bisect import bisect_right, insort

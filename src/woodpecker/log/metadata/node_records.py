@@ -4,8 +4,6 @@ What administrators do with nodes is here as well: they write a record, and the 
 next beat.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 

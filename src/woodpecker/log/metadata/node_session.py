@@ -12,8 +12,6 @@ A node whose record is missing or from an earlier run registers again, once the 
 its store's marker. That follows a loss or a restore, after which the repair needs this node.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence

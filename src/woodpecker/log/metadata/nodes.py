@@ -3,8 +3,6 @@
 ``log/rules/membership.py`` decides which nodes are alive, and ``log/rules/placement.py`` which to choose.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ are digests in most stores), so **bodies must be unique**: manifests, cursors, l
 nonce. Object stores have no removal under a condition, so only ``ANY_VERSION`` removes a record.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 

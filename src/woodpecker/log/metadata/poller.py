@@ -1,7 +1,5 @@
 """Waiting for changes in a store that can only be asked: one poll for all who wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Protocol

@@ -5,8 +5,6 @@ store can, a process announces itself under a lease, whose renewals leave no tra
 it would have written it. Elsewhere, and beside programs that do not know this, records change with every beat.
 """
 
-from __future__ import annotations
-
 from woodpecker.log.metadata.base import Lease, MetadataStore
 
 

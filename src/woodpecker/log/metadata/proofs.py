@@ -3,8 +3,6 @@
 ``ProofDesk`` belongs to a process that others find through its records, ``is_same_store`` to whoever found it.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from woodpecker.base.runtime.retry import delay_ms

@@ -1,7 +1,5 @@
 """Keeping one lease alive in the background."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@
 everything. A partial store may lack logs, channels and users, and would look like a healthy one.
 """
 
-from __future__ import annotations
-
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.formats import keys
 from woodpecker.log.formats.records import decode_restore

@@ -4,8 +4,6 @@ They are kept apart from manifests and markers, because an older version drops t
 does not know when it rewrites one of those. Backups do not copy them.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from woodpecker.base.runtime.runtime import Runtime

@@ -5,8 +5,6 @@ durability and versions. A process that is stopped inside a write holds SQLite's
 get ``Unavailable`` with its pid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 

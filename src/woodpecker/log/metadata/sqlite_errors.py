@@ -1,7 +1,5 @@
 """What SQLite's errors mean for the caller (https://sqlite.org/rescode.html)."""
 
-from __future__ import annotations
-
 import errno
 import sqlite3
 import stat

@@ -10,8 +10,6 @@
 - No RETURNING (SQLite 3.35): enterprise distributions still ship 3.34.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import threading

@@ -6,8 +6,6 @@ one call, and read again if it changed meanwhile. With a journal beside it, it i
 way: SQLite maps the ``-shm`` file there, but changes neither database nor journal.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing

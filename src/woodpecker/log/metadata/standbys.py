@@ -1,7 +1,5 @@
 """The records through which standbys and writers find each other (``log/rules/standby.py``)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace

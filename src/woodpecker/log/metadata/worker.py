@@ -1,7 +1,5 @@
 """A thread that runs blocking calls, one after the other or several at once, and answers to asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Reads a log as Arrow columns, which are built from the buffers of its blocks."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import AsyncGenerator
 from itertools import repeat

@@ -1,7 +1,5 @@
 """The batches that readers return: consecutive entries of one verified block, decoded lazily."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

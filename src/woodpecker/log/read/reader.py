@@ -1,7 +1,5 @@
 """The async iterators that ``log.read`` and ``log.read_batches`` return."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Resolves the start and end of a read, and the log's tail, to seqs."""
 
-from __future__ import annotations
-
 import logging
 import math
 

@@ -5,8 +5,6 @@ pause: the next block if the open segment is in the bucket, and otherwise the ma
 in place of that block tells it when the manifest is about to change.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from woodpecker.base.runtime.tasks import cancel_and_wait

@@ -3,8 +3,6 @@
 ``log/rules/reading.py`` decides which blocks continue the chain.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 

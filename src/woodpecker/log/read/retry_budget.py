@@ -1,7 +1,5 @@
 """Limits on how long a reader retries an unreachable store or waits for missing entries."""
 
-from __future__ import annotations
-
 import logging
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads a range of a log that is known to be written, even if the visible tail has yet to reach it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 from woodpecker.log.handle import Log

@@ -1,7 +1,5 @@
 """Reads the snapshots of channels' replicas that 0.6.0 stored in a plain log, and fences their lists."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace

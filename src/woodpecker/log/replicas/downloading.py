@@ -3,8 +3,6 @@
 [C1162] A part is written only once it is verified, and ``load`` reads only parts that are written.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import threading

@@ -3,8 +3,6 @@
 [C1164] What the folder keeps is only a hint. A part is taken from it only if its hash is right.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

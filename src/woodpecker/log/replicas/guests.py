@@ -1,7 +1,5 @@
 """Keeps the cursors of a log's guests, and protects their snapshots (``log/rules/guests.py``)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The files of a snapshot on the node's own disk. Their methods block, so they run in threads."""
 
-from __future__ import annotations
-
 import io
 import os
 import stat

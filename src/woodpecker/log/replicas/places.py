@@ -1,7 +1,5 @@
 """The port for the place of a replica's objects, and its adapter for a user's log."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple, Protocol

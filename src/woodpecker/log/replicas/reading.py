@@ -1,7 +1,5 @@
 """Reads and checks the stored objects of a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Keeps the user's state in step with a log. ``snapshots.py`` stores the snapshots of that state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

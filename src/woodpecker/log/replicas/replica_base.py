@@ -4,8 +4,6 @@
 may follow, because the state may hold a part of a snapshot.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

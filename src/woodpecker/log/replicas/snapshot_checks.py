@@ -1,7 +1,5 @@
 """Reads the snapshots of all replicas of a log, to describe, verify or trim that log."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Deletes the parts that a failed or killed save of a snapshot has left [C1071]."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Stores and fetches the snapshots of a replica, by the rules of ``log/rules/snapshots.py``."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection
 from contextlib import suppress

@@ -5,8 +5,6 @@ the upload. A file is not read again only while the kept snapshot has a link to 
 its inode from being reused, and it has the size and time that it had when it was hashed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

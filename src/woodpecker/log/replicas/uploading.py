@@ -1,7 +1,5 @@
 """Hashes a snapshot's files, and uploads the parts that its base lacks."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Keeps requests in flight, and takes hashing and file work off the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Self

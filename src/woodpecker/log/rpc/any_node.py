@@ -1,7 +1,5 @@
 """Talks to any reachable node, for a client's first handshake and for requests that all can serve."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ Many requests are under way on one link; replies come in any order, each to its 
 link arrive in the order in which they were sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Protocol

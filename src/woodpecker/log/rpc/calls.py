@@ -1,7 +1,5 @@
 """Tracking of the requests that are in flight on one link."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from functools import partial

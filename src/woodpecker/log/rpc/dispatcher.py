@@ -1,7 +1,5 @@
 """The server side of one connection, between the transport and the request handler."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import get_args

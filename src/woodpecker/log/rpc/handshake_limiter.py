@@ -1,7 +1,5 @@
 """A limit on concurrent handshakes, so that unauthenticated peers cannot use up a node's memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Any, NamedTuple

@@ -8,8 +8,6 @@ While the secret is being rotated, both the old and the new one are valid. A cli
 sends both proofs, and each side accepts either.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The timeouts and limits of connections, which have the same names on both sides."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.formats.frames import MAX_PAYLOAD_BYTES
 

@@ -1,7 +1,5 @@
 """The ports over TCP, with or without TLS: ``TcpTransport`` for clients, ``serve`` for nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """A client's connection to one node: the handshake, and then requests and responses."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Sends a connection's data in order, as fast as the network allows, without joining large parts."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import deque

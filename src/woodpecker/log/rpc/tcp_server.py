@@ -1,7 +1,5 @@
 """Serves a node's handler over TCP, with handshakes and flow control."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

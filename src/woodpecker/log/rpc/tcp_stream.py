@@ -1,7 +1,5 @@
 """One TCP connection with framing and heartbeats, as used by both clients and servers."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ flight. At low load an append is therefore written at once, and under load block
 themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import Struct, field

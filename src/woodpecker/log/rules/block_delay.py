@@ -7,8 +7,6 @@ A delay does not help a client that comes from another log, because it arrives a
 Its block can be hurried instead, which means that it is sent beside the one in flight.
 """
 
-from __future__ import annotations
-
 import math
 
 # This covers the default linger of Kafka's clients and a round trip of 5 ms.

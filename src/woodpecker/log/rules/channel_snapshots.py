@@ -11,8 +11,6 @@ before it was begun. If compaction has removed one that it needs, it cannot be c
 unless a restore has cut that off.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import field

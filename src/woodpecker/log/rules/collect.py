@@ -28,8 +28,6 @@ These are the possible references:
 End marks, objects of higher layers, and keys that this version does not know are never garbage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -5,8 +5,6 @@ the log's id, because they never change the epoch or the OPEN segment, and commu
 writer's.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -6,8 +6,6 @@ budget that an idle log leaves unused is saved for up to an hour, so a burst aft
 at once.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Options

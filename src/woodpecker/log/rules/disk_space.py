@@ -43,8 +43,6 @@ A program that is still filling the disk would take that space as well. On a nea
 disk, it is therefore given up only once the free space stands still, or after twenty seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from enum import Enum, auto

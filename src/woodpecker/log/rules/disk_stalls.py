@@ -4,8 +4,6 @@ It counts samples instead of time, so a process that was paused does not blame i
 does one under a flood, whose queue is never empty but whose syncs keep ending.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 
 WINDOW_SAMPLES = 20

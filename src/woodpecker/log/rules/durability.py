@@ -1,7 +1,5 @@
 """Describes what an acknowledged message survives, given the open segments and live journals."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from enum import Enum, auto
 from typing import TYPE_CHECKING

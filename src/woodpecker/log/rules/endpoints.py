@@ -5,8 +5,6 @@ cluster no answer of the second round is below one of the first. An endpoint is 
 agrees with most of those that answer. A higher revision proves nothing, as a restore can raise it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 Revisions = tuple[int, int]

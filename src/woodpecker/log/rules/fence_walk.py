@@ -17,8 +17,6 @@ or incomplete does no harm.
 ``step(walk, event) -> (walk, effect)``: exactly one effect is under way at any time.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from msgspec import Struct, field

@@ -14,8 +14,6 @@
   there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import Protocol

@@ -7,8 +7,6 @@ guest has a cursor in it.
 exist.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from woodpecker.base.lazy_dataclasses import dataclass

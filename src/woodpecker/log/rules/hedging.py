@@ -4,8 +4,6 @@ Both requests create the same bytes at the same key, so at most one takes effect
 which. Every PUT earns a small part of a hedge, which bounds the extra requests on any bucket.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 SHARE = 0.02  # the most hedges per PUT

@@ -8,8 +8,6 @@ A hold expires by the wall clock, so that a killed backup does not keep a log fr
 wrong clock can therefore make a backup fail its final check, but never pass it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 CURSOR = "woodpecker.hold"  # the one cursor of a log that all holders share

@@ -11,8 +11,6 @@ Appends and messages are *acknowledged*, and cursors and transactions are *commi
 the beginning of a log, *truncate* cuts a torn end.
 """
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 

@@ -9,8 +9,6 @@ segment, but they refuse that format. They then cannot list the store's logs eit
 that one of them has created, the option is not the default until the store is upgraded.
 """
 
-from __future__ import annotations
-
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Manifest, Segment
 from woodpecker.log.rules.space import SHORT_LIVED

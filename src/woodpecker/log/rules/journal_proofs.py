@@ -14,8 +14,6 @@ point needs, and takes one round trip to the journals instead of a read of the m
   cannot do the waiting, because it may be of an older version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from woodpecker.log.rules.ids import NO_BLOCK

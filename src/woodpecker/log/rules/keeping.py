@@ -17,8 +17,6 @@
   cases a silent writer may be alive, and ``silent_writers.py`` applies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from woodpecker.log.rules.ids import Kind, State

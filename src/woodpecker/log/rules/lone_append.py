@@ -5,8 +5,6 @@ its block. A caller that writes alone only loses time by that. It cannot be know
 about to write, so the rule goes by the recent past, and a wrong guess costs one small block.
 """
 
-from __future__ import annotations
-
 MAX_BYTES = 64 << 10  # for larger entries the time in the queue does not matter
 STREAK_BLOCKS = 8  # this many lone blocks in a row show that nobody else writes
 # On a slower store the queue's share of the latency is small, and a wrong guess is expensive.

@@ -14,8 +14,6 @@ Invariants (checked by ``transitions.check``):
 - segment ids grow and are below next_segment_id; trim_point <= next_seq of the closed part.
 """
 
-from __future__ import annotations
-
 from dataclasses import field, replace
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -16,8 +16,6 @@ A record is never removed, because its boot number reveals a disk that was resto
 of its data is safe elsewhere. Only then may it be shut down permanently.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from enum import StrEnum
 

@@ -14,8 +14,6 @@ replica has. A disk may have lost something in these cases:
 An empty disk counts as a new node, and knows only its own incarnation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -15,8 +15,6 @@ effects and reports events.
   then acknowledged.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from msgspec import Struct

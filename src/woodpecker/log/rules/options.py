@@ -1,7 +1,5 @@
 """Options of a log: bounds and checks. Each has its unit in its name, and a sane default."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Mapping
 from dataclasses import fields, replace

@@ -12,8 +12,6 @@ below the end E of the closed segment that it wrote them to. While that segment 
 is gone from the manifest, nothing is known.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from woodpecker.log.rules.manifest import Segment

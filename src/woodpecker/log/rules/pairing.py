@@ -5,8 +5,6 @@ that in the bucket. Metadata of a lower generation is refused from then on. Meta
 or prefix than the noted ones is adopted only if the operator says so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

@@ -17,8 +17,6 @@ numbers. The criteria are, most important first:
    are drawn at random, weighted so that a node with twice the load is chosen far less often.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence

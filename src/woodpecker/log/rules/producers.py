@@ -4,8 +4,6 @@ A session is (id, epoch); its batches carry sequences 0, 1, 2, ... A repeat gets
 result, pending or final; a gap, an older epoch and an unknown producer are distinct refusals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -7,8 +7,6 @@ two stores are the same. In a separate copy it is missing. The token is written 
 request, because an older one may have been copied.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 
 KEPT_TOKENS = 64  # earlier callers may not have checked their tokens yet

@@ -5,8 +5,6 @@ replicas, which is called a fence cover. Every set of A replicas then includes a
 nothing more can be confirmed, and every confirmed block is on at least one fenced replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.errors import InvalidRequest

@@ -22,8 +22,6 @@ the new state and the effects for the driver.
   their timeout.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 from msgspec.structs import replace
 

@@ -16,8 +16,6 @@
   with any cover and may reach a different E. Only the CAS makes E final.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec import Struct

@@ -20,8 +20,6 @@ a reader never skips an entry silently, never shows another history, and never g
 If several segments begin at the same seq, all but the last are empty, and are passed over.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 

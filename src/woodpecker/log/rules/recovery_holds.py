@@ -11,8 +11,6 @@ given them up. That no journal is registered does not mean that none exists.
 the bucket's list is known to be complete, only the operator can say how many must answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -9,8 +9,6 @@ An unknown control record is refused, because skipping it would give a different
 writer's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

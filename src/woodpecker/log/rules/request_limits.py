@@ -5,8 +5,6 @@ dead connection and gives up early. Later tries assume a slow link, and a slow s
 first tries that follow it, so a slow link wastes one short try and not one for each request.
 """
 
-from __future__ import annotations
-
 import math
 
 from msgspec import Struct

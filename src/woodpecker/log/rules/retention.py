@@ -4,8 +4,6 @@ Spans are the closed segments that end above the trim point, oldest first. The O
 touched and its bytes do not count, so the log errs on the side of keeping more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Decides when a segment is rolled by size, age or blocks, and limits rolls for other reasons."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Options, Segment

@@ -31,8 +31,6 @@ Between writers and nodes, the last confirmed entry (LAC) is given as a block nu
 block is acknowledged as a whole.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from msgspec import Struct

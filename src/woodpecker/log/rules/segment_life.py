@@ -11,8 +11,6 @@ ever sent to that segment again. A delayed CAS may still succeed, and would cut 
 acknowledged since.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from enum import StrEnum
 

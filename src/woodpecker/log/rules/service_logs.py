@@ -7,8 +7,6 @@ would destroy all of its channels.
 that log's cursors and objects.
 """
 
-from __future__ import annotations
-
 import re
 
 from woodpecker.errors import InvalidRequest

@@ -21,8 +21,6 @@ tell a dead writer from an idle or a paused one, so nothing here may harm a writ
   LAC of L56 has reached the highest block that the writer may have acknowledged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec import Struct

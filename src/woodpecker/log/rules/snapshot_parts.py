@@ -10,8 +10,6 @@ all of the base's objects have their sizes, and those that were unchecked for lo
 it needs at most twice the size of its base, plus what it adds.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate

@@ -16,8 +16,6 @@ be listed. Others delete the parts of an upload only after they have created tha
 empty *fence*. Objects are immutable, so its saver can then never finish.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 

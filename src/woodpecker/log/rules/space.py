@@ -6,8 +6,6 @@ entries before it. A writer takes this from a manifest that still names it as th
 accepted loss, another writer may have sealed different entries at the same seqs.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Manifest, Segment

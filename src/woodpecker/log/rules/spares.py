@@ -10,8 +10,6 @@ a file with such a payload is never kept. Only the same log reuses a file, so th
 deletes all of its data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 LEAST_BYTES = 4 << 20

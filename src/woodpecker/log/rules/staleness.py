@@ -5,8 +5,6 @@ A manifest is stale if it was read after the evidence was found, and does not sh
 stage below only advances, so neither a late write nor an outdated listing can cause a false alarm.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple, TypeGuard

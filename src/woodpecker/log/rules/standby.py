@@ -16,8 +16,6 @@ These rules keep a live writer in place. They protect no entry, because fencing 
 not the writer was really dead.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from enum import Enum
 

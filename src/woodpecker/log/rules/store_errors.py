@@ -1,7 +1,5 @@
 """Tells apart the errors of a store: a refusal of this process, a full disk, a mistake in a request."""
 
-from __future__ import annotations
-
 import errno
 import re
 

@@ -1,7 +1,5 @@
 """Chooses the timestamps of entries. Keeping them in order matters more than the clock."""
 
-from __future__ import annotations
-
 from woodpecker.errors import InvalidRequest
 
 AHEAD_LIMIT_US = 3_600_000_000  # a supplied timestamp may be at most 1 h ahead of our clock

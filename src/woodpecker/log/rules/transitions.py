@@ -21,8 +21,6 @@ Every change of a log's metadata is one of these, written by one compare-and-swa
   its version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

@@ -6,8 +6,6 @@ window if the window was the limit. One that was much slower has waited behind o
 Votes follow the median, so a few very slow requests change nothing.
 """
 
-from __future__ import annotations
-
 import math
 
 from msgspec import Struct

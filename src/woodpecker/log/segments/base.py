@@ -11,8 +11,6 @@ A segment goes through these steps:
 6. ``drop`` deletes it once the manifest allows that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from enum import Enum

@@ -1,7 +1,5 @@
 """Reads ahead as far as the link needs, within the memory that the process can spare."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 

@@ -4,8 +4,6 @@ The end of the object is read first: footer and index, checked against the manif
 in ranges of whole blocks, several at a time; each is verified, and its place in the chain checked.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Iterator
 from functools import partial

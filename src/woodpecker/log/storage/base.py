@@ -6,8 +6,6 @@ never retry a conditional write that may have arrived: the caller can find out w
 a cut connection, 409 or 5xx a write is ``OutcomeUnknown``. Listings are sorted and follow every page.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from pathlib import Path
 from typing import Literal, Protocol, runtime_checkable

@@ -9,8 +9,6 @@ for a while, and their writers read them back.
 AWS itself is never probed. It documents the check, and bills the PUTs that it refuses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -9,8 +9,6 @@ Rules, each against a measured behaviour of the SDK or of a service:
 - The process must live a moment after the last request, or the interpreter may crash at exit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import builtins

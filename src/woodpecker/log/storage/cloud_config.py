@@ -5,8 +5,6 @@ keys are handed over by a function, which it prefers to everything else, and wha
 that competes with it. Where neither helps, the variable is refused by name.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import os

@@ -4,8 +4,6 @@ The SDK uses that address only together with a token file, and otherwise silentl
 machine's role. AWS's own tools also accept the token in a variable, or no token at all.
 """
 
-from __future__ import annotations
-
 import atexit
 import functools
 import os

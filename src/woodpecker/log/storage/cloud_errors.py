@@ -5,8 +5,6 @@ and the kind of a transport error are read from there. Whatever is not recognise
 a write's outcome unknown.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from urllib.parse import unquote, urlsplit

@@ -4,8 +4,6 @@
 creates safe as long as the bucket never had versions. Nothing replaces ``If-Match``: there is no compare-and-swap.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 from dataclasses import field, replace

@@ -5,8 +5,6 @@ because it may still take effect and only its caller can recognise that. The pol
 key instead, so that the caller's next try gets the longer pause and the longer time limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import defaultdict, deque

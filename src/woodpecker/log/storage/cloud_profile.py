@@ -1,7 +1,5 @@
 """Reads keys, region and endpoint from the shared AWS files, which obstore does not read."""
 
-from __future__ import annotations
-
 import configparser
 import os
 from collections.abc import Mapping

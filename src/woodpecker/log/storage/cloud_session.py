@@ -1,7 +1,5 @@
 """The cloud SDK's client for one bucket, with renewal of its credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 
 from woodpecker.base.runtime.forks import keep_after_fork

@@ -4,8 +4,6 @@ The SDK sends the parts and repeats them by itself, and has no call for a single
 policy can therefore only choose one time limit for all requests of an upload.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine
 from typing import TYPE_CHECKING, Any

@@ -3,8 +3,6 @@
 The class of a store says which checks it has, so a wrapper that hides them only costs a read-back.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import cast

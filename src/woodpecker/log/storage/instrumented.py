@@ -1,7 +1,5 @@
 """Counts what an object store is asked: requests by operation and result, bytes, latency."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from pathlib import Path
 

@@ -9,8 +9,6 @@ Directories are made as needed, and removed only when nothing below the first pa
 Every call has a time limit (``base/runtime/file_pool.py``), and sees what other machines wrote (``local_mount.py``).
 """
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 import contextlib

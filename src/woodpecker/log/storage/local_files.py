@@ -9,8 +9,6 @@ Rules:
 - Names of temporary files start with ``TEMP_PREFIX``; no key may contain such a part.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -7,8 +7,6 @@ A log's sync waits for all that its disk was given before, including direct writ
 the disk's own cache. So a large file is synced in steps, which costs little without the page cache.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

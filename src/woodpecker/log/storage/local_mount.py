@@ -8,8 +8,6 @@ in one tick of the server's clock. It is safe only if it remembers no absent nam
 listings are not reused.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

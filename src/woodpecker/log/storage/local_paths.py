@@ -5,8 +5,6 @@ encodes its spelling. Marked and unmarked names are found on every file system, 
 have been copied from another one.
 """
 
-from __future__ import annotations
-
 import os
 
 from woodpecker.base.host.file_names import SEPARATOR, ignores_case, mark_case

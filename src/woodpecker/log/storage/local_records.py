@@ -15,8 +15,6 @@ says that the record was deleted. Rules:
 - A plain file at ``<key>`` is version 0. Older releases stored the keys under ``stream/`` that way.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import zlib

@@ -1,7 +1,5 @@
 """Objects in memory: the reference for every other store, for tests and ``memory://``."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Rules for object keys, the same in every store, so that a log can move from one to another."""
 
-from __future__ import annotations
-
 from woodpecker.errors import InvalidRequest
 
 KEY_MAX_BYTES = 900  # S3, GCS and Azure allow 1,024 including the root prefix

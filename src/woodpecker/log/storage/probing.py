@@ -1,7 +1,5 @@
 """Does a store really honour conditions? Tried on the store itself, since some ignore them silently."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import assert_never
 

@@ -4,8 +4,6 @@ Such a bucket passes ``probing.py``, whose writes come one after another. A race
 fault, but cannot rule it out.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Iterable
 from contextlib import suppress

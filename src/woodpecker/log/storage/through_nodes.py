@@ -4,8 +4,6 @@ Nodes show sealed segments, blocks, pages and registers, and nothing else: enoug
 segments are of kind ``quorum``. Nothing can be written, listed or deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from pathlib import Path
 from typing import NoReturn, Protocol

@@ -4,8 +4,6 @@ Options come from the URL's query or from keyword arguments (which win); their n
 ``StoreSettings``. Unknown names are refused with the nearest valid one.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Iterable, Mapping
@@ -166,9 +164,9 @@ def _convert(scheme: Scheme, name: str, value: OptionValue) -> OptionValue:
             f"unknown option {name!r} of {scheme}:// URLs: {nearest(name, OPTIONS[scheme])}"
         )
     kind = StoreSettings.__dataclass_fields__[name].type
-    if kind == "bool":
+    if kind is bool:
         return _bool(name, value)
-    if kind == "int":
+    if kind is int:
         return _positive(name, value)
     if not isinstance(value, str):
         raise InvalidRequest(f"option {name}: text is needed, got {value!r}")

@@ -1,7 +1,5 @@
 """The background worker, which seals, trims, drops, pages and sweeps the logs of a store."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ It lists the objects first and reads the manifest afterwards. It then deletes th
 ``log/rules/collect.py`` proves can never be referenced again.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from itertools import chain

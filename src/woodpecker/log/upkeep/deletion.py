@@ -6,8 +6,6 @@ track of them. If the process is killed at any point, ``finish_deletions`` resum
 It also removes the data that had to stay for a backup (``held_deletions.py``).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Measures the disks of those storages that are directories."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from pathlib import Path

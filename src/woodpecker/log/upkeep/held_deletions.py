@@ -5,8 +5,6 @@ they are removed once nobody holds the log. A backup reads the manifest after it
 and a deletion looks for holds after it has marked the manifest, so one of them sees the other.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 from contextlib import suppress

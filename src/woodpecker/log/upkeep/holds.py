@@ -3,8 +3,6 @@
 A hold is a cursor, so versions that know nothing of holds do not trim past it either.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 An index object has the bytes that would follow the blocks in the segment's sealed object.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 from woodpecker.base.runtime.retry import with_retries

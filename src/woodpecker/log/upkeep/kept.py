@@ -1,7 +1,5 @@
 """Runs work on a log's retained segments while other workers may trim and seal them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

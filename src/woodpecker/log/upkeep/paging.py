@@ -1,7 +1,5 @@
 """Keeps the manifest small by moving old segments into pages, and old pages into higher pages."""
 
-from __future__ import annotations
-
 from woodpecker.errors import Conflict
 from woodpecker.log.environment import Environment
 from woodpecker.log.rules.commands import SpillPage

@@ -1,7 +1,5 @@
 """Trims a log on request or by age and size, and drops the segments that are fully trimmed."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -12,8 +12,6 @@ and is read once or, with ``written_index.py``, not at all.
 another end is never adopted.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from itertools import accumulate

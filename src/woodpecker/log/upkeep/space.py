@@ -1,7 +1,5 @@
 """Lets the service that writes a log see what is safe, and free the space behind it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.base.runtime.prefetch import closing

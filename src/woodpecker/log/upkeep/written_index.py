@@ -5,8 +5,6 @@ would protect nothing. Only logs that trim their segments within minutes do this
 each append a little, and damage is then found by readers and ``verify`` instead of by sealing.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.formats.block import PackedBlock
 from woodpecker.log.formats.checksum import Checksum

@@ -1,7 +1,5 @@
 """Queues many small batches for a writer, so that those of one block share an item and a future."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from copy import copy

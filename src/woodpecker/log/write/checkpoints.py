@@ -1,7 +1,5 @@
 """Computes the register at a segment boundary from the nearest checkpoint and any later blocks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.base.runtime.pace import Pace

@@ -6,8 +6,6 @@ can have ended. If no block is durable by then, the writer sends and acknowledge
 manifest shows the segment as open and as its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

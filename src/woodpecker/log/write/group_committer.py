@@ -1,7 +1,5 @@
 """Group commit for one writer. ``log/rules/batcher.py`` decides when a draft becomes a block."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Sequence

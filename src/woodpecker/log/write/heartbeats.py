@@ -3,8 +3,6 @@
 None of this is on the path of an append.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

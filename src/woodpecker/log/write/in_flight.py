@@ -1,7 +1,5 @@
 """Tracks the blocks that were submitted to a segment and have no result yet."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """The fast path for a lone append. ``log/rules/lone_append.py`` decides when a plain entry takes it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from itertools import count, repeat

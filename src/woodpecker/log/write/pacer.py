@@ -3,8 +3,6 @@
 ``log/rules/costs.py`` and ``log/rules/block_delay.py`` have the rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterator

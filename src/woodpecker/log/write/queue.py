@@ -1,7 +1,5 @@
 """A writer's queue, in which entries get their seq and wait until they are packed into blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

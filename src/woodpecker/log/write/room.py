@@ -1,7 +1,5 @@
 """Back-pressure: appends that wait until a writer's queue has room, first come, first served."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

@@ -4,8 +4,6 @@ This file holds no rules. ``log/rules/rolling.py`` decides when to roll, and ``l
 which changes of the manifest are allowed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """The driver for ``log/rules/segment_life.py``, which decides when a writer changes segments."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Producer sessions of one writer: what is admitted, pending and settled."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import replace

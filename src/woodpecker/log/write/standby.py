@@ -1,7 +1,5 @@
 """Waits until a log's writer has closed or died, by the rules of ``log/rules/standby.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

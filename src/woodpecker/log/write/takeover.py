@@ -3,8 +3,6 @@
 Any client may repeat any step after a crash. Only the closing CAS makes the end E final.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -5,8 +5,6 @@ makes it durable, and the future gets the seq. The rules are in ``core``: batche
 segment_life, producers, timestamps and outcomes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy

@@ -1,7 +1,5 @@
 """The methods of a writer that append no entries: its sessions, its state and its end."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from copy import copy

@@ -1,7 +1,5 @@
 """What a writer reports to its client's observer."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sized
 

@@ -4,8 +4,6 @@ Sizes end in ``_bytes``, and times and durations in ``_ms`` or ``_us``. A positi
 ``seq.index``, which the parameter ``from`` accepts.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from woodpecker.server.findings.need import Need

@@ -1,7 +1,5 @@
 """The parameters of the routes of /api/v1, with their bounds and descriptions."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """The console's access to a store and to the streaming service that runs on it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Finds the Kafka brokers that the console asks on behalf of its visitors."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Resets subscriptions and groups, and drains members, as ``commands.Plan`` describes."""
 
-from __future__ import annotations
-
 from woodpecker.app.positions import parse_kafka_position, partition_of, start_of
 from woodpecker.base.text import counted
 from woodpecker.errors import NotFound, OutOfRange

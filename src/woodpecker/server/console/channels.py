@@ -1,7 +1,5 @@
 """Channels and their subscriptions."""
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from dataclasses import asdict

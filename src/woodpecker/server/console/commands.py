@@ -4,8 +4,6 @@ Every change that the console makes with ``--console write`` is such a command. 
 ``confirm`` changes nothing, and returns the command and a preview of its effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

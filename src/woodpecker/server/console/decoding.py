@@ -1,7 +1,5 @@
 """Decodes messages for the console, which keeps working while the schema registry does not."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Runs ``woodpecker doctor`` for the console."""
 
-from __future__ import annotations
-
 import msgspec
 
 from woodpecker.errors import Unavailable

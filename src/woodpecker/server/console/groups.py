@@ -1,7 +1,5 @@
 """Kafka's consumer groups and share groups, as ``woodpecker group list`` shows them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from woodpecker.server.console import answers

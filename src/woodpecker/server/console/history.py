@@ -1,7 +1,5 @@
 """The recent throughput and latency of the service, which the overview's graphs open with."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Counts the dead letters that no redrive has sent back yet."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections import defaultdict

@@ -5,8 +5,6 @@ expires after 12 hours, or when they log out. The token leaves the page's storag
 page can send. An OAuth token works in its place, and a login that began with one ends with it.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Callable
 from contextvars import ContextVar

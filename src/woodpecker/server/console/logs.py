@@ -1,7 +1,5 @@
 """Logs, their segments and entries."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

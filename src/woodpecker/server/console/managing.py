@@ -4,8 +4,6 @@ A preview's ``confirm`` holds the channel's number, and the command passes that 
 coordinator. So a change never reaches a later channel of the same name.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the stored messages of one partition, and follows the new messages of a channel."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Finds out when mirrored channels were last complete, and which of them need attention."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Mapping, Sequence

@@ -6,8 +6,6 @@ one that no stranger can point at this machine: an IP address, ``localhost``, or
 operator has allowed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """The service as a whole: its members, its throughput, and what needs attention."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Collection, Sequence

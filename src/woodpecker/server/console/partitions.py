@@ -1,7 +1,5 @@
 """The partitions of a channel, with their leaders, offsets and sizes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

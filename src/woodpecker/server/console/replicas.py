@@ -1,7 +1,5 @@
 """The replicas of a channel, with their nodes and snapshots."""
 
-from __future__ import annotations
-
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Named
 from woodpecker.server.console.backend import Backend

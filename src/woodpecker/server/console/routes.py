@@ -1,7 +1,5 @@
 """The table of the routes of /api/v1, which drives both the server and the OpenAPI document."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Awaitable, Callable

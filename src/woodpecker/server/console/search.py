@@ -1,7 +1,5 @@
 """Reads the messages of several partitions, with a bounded amount of work for each request."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Sends a test message from the console."""
 
-from __future__ import annotations
-
 from woodpecker.errors import Conflict
 from woodpecker.server.console.answers import Answer
 from woodpecker.server.console.asked import Sending

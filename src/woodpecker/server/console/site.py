@@ -1,7 +1,5 @@
 """Serves the console on the process's HTTP server: static pages and the routes under /api/v1."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import logging

@@ -1,7 +1,5 @@
 """Limits how long a request waits for messages, and names the quotas that may have delayed it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Kafka's unfinished transactions, as ``woodpecker transaction list`` shows them."""
 
-from __future__ import annotations
-
 from woodpecker.server.console.answers import Answer
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.backend import Backend

@@ -1,7 +1,5 @@
 """Users, ACLs and quotas, as the commands ``user list``, ``acl list`` and ``quota list`` show them."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 from woodpecker.server.console.answers import Answer

@@ -1,7 +1,5 @@
 """Finds what needs an operator's attention in the coordinator's state. Pure."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections import Counter

@@ -1,7 +1,5 @@
 """The one list of findings about a cluster, for ``status``, ``doctor`` and the console. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

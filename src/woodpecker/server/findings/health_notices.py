@@ -1,7 +1,5 @@
 """Names the members, links and journals that are partly broken, and a store that fails. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from woodpecker.log.rules.membership import NodeRecord, NodeState

@@ -1,7 +1,5 @@
 """One finding. The console's API returns it as it is, so fields are never renamed or removed."""
 
-from __future__ import annotations
-
 import msgspec
 
 

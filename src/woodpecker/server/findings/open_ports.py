@@ -1,7 +1,5 @@
 """Probes a service's own ports to find those that admit clients without a login."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, suppress

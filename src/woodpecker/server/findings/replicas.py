@@ -1,7 +1,5 @@
 """The findings about replicas: nodes that are stuck, and snapshots that fail."""
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Collects the facts about a cluster that its coordinator does not report."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds the options of a coordinator that cannot apply, because the store already has its logs."""
 
-from __future__ import annotations
-
 from woodpecker.errors import NotFound
 from woodpecker.log.client import Client
 from woodpecker.log.rules.ids import Kind

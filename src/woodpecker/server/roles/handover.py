@@ -5,8 +5,6 @@ coordinator to respond, and the client's other requests wait behind the response
 coordinator is elected first, while all messages still flow, and it then moves the pchannels.
 """
 
-from __future__ import annotations
-
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member

@@ -1,7 +1,5 @@
 """Joins a cluster by finding live processes and a free name. ``streaming/core/cluster/joining.py`` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import logging

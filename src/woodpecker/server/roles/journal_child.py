@@ -5,8 +5,6 @@ so the two do not share one. The journal stops last, because the channels need i
 records. After a failed sync it is not restarted, because nobody knows what its disk holds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ Whoever can read the store finds that secret by themselves (``app/cluster.py``),
 programs need no setting, and only strangers are kept out.
 """
 
-from __future__ import annotations
-
 import logging
 
 from woodpecker.app.dialing import access_of

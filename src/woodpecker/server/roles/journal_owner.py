@@ -1,7 +1,5 @@
 """Records which store a journal's directory belongs to, and refuses it for any other [C471]."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import AsyncExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The role that serves Kafka clients from the channels that the member's streaming node leads."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 from collections.abc import Awaitable, Callable, Sequence

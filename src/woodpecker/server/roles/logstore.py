@@ -1,7 +1,5 @@
 """The role of a LogStore node, which journals the open segments of all logs on a local disk."""
 
-from __future__ import annotations
-
 import hmac
 import logging
 import os

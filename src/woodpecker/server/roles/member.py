@@ -8,8 +8,6 @@ over its channels and deregisters. The journal stops last, because the channels 
 final records.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Holds back the ready line of ``woodpecker up`` until it can serve, or fails with the cause."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

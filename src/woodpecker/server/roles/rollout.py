@@ -8,8 +8,6 @@ The chart turns this on with two variables. They lack the prefix of settings, be
 refuse settings that they do not know, and must run with the same chart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """The streaming service's role in a process: a coordinator, a node serving channels, or both."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ These series are labelled by pchannel or member, whose numbers the operator choo
 ``server/named_metrics.py`` has those that name topics.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Puts the roles of a streaming server together into one process."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.server import process

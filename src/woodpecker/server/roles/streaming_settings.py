@@ -1,7 +1,5 @@
 """The settings of a process of the streaming service, and their validation."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import field, fields, replace

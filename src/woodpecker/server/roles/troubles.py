@@ -3,8 +3,6 @@
 The audit log also learns what the coordinator has done about an uneven load.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from prometheus_client.core import GaugeMetricFamily, Metric

@@ -5,8 +5,6 @@ journal. Each further worker is a streaming node with a Kafka server, on the nex
 ``cli/worker.py`` is their entry point.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

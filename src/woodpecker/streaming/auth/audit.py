@@ -4,8 +4,6 @@ A log has only one writer, so each member writes its own, and ``woodpecker audit
 together. Nothing is recorded while the service is open to everyone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

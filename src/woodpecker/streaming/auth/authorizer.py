@@ -6,8 +6,6 @@ the rules that were last read stay in force for ten minutes. After that, users a
 because they may have been removed [C1015].
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import logging

@@ -1,7 +1,5 @@
 """Enforces the quotas on the modes of new channels, and on their number with every partition."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Explains to a caller which permission they lack, and how to get it."""
 
-from __future__ import annotations
-
 import shlex
 
 from woodpecker.errors import InvalidRequest

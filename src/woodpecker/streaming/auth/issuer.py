@@ -1,7 +1,5 @@
 """An OAuth issuer, and the requests that fetch its public keys."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from base64 import b64encode

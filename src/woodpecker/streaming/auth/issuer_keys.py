@@ -1,7 +1,5 @@
 """Keeps the public keys of one OAuth issuer current, and carries them over a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """The settings that say which OAuth issuers a process trusts, and what their tokens must have."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from typing import Any

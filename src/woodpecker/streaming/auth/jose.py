@@ -1,7 +1,5 @@
 """Checks the signature and the claims of a JSON Web Token with joserfc, from the extra ``oauth``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

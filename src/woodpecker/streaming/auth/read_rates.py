@@ -11,8 +11,6 @@ If one program has read beyond its turn, those of the others are as long for a w
 keeps up therefore rarely waits for one that replays.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
 

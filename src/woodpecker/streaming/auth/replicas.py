@@ -3,8 +3,6 @@
 A snapshot decides the state of other nodes, so whatever changes the list needs ``manage``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any

@@ -5,8 +5,6 @@ identify channels by number, so the node that serves the pchannel authorizes tho
 (``node/channel_authorizer.py``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Verifies OAuth tokens, each against the keys of the issuer that it names."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -1,7 +1,5 @@
 """Sends broadcasts, and asks whether one has finished."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from woodpecker.errors import InvalidRequest, OutcomeUnknown

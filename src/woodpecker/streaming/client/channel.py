@@ -1,7 +1,5 @@
 """The handle through which users produce to a channel and consume from it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial

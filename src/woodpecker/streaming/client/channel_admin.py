@@ -1,7 +1,5 @@
 """The methods of a channel that count and trim its messages and administer its readers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The client that creates, opens, lists and deletes the channels of one streaming service."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Self

@@ -1,7 +1,5 @@
 """What all parts of one streaming client share."""
 
-from __future__ import annotations
-
 from dataclasses import field
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -4,8 +4,6 @@ The coordinator announces a growth with the map that every client follows, and a
 about partitions from memory. Nothing here polls or reads the store.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the partitions of a channel by its name."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

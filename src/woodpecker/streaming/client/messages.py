@@ -1,7 +1,5 @@
 """The messages that users send and receive, and their columns on the wire."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat

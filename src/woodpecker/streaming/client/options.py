@@ -1,7 +1,5 @@
 """Checks a client's numeric options, which accept any kind of number."""
 
-from __future__ import annotations
-
 import sys
 
 from woodpecker.base.invalid_option import using_option

@@ -1,7 +1,5 @@
 """The options that say what a channel keeps, and how they are sent to the coordinator."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.channels import topic_policy

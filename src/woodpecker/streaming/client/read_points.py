@@ -1,7 +1,5 @@
 """Gets the read points of many partitions with one request for each member."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

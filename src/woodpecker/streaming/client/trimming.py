@@ -3,8 +3,6 @@
 A subscription that has nothing left below the new beginning is moved there first, or it could not go on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace

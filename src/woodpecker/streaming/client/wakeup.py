@@ -1,7 +1,5 @@
 """Waking one task that waits for something to do, or for some time to pass."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 

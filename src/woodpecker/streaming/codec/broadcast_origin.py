@@ -8,8 +8,6 @@ renamed to ``of``, which keeps the size: on its way into the log if it is native
 unpacked if it is in a Kafka batch. So no producer can forge a barrier.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from woodpecker.streaming.core.broadcast_origin import ORIGIN, BroadcastOrigin

@@ -12,8 +12,6 @@ A full table has a million rows, which takes seconds. ``encoding`` and ``decodin
 in steps of a few milliseconds, and the event loop can do other things in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ done (seq, index of the first and of the last message), filter (type or nil, key
 ``<vcid>.<name>``.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

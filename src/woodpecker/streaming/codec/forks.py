@@ -1,7 +1,5 @@
 """Encodes a fork as JSON, in the envelope that all records have."""
 
-from __future__ import annotations
-
 from msgspec import to_builtins
 from msgspec.json import Decoder
 

@@ -4,8 +4,6 @@ A codec is selected by its number in a batch's attributes. The libraries crc32c 
 snappy) come with the ``kafka`` extra. Decompression never allocates much more than its size limit.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Clients never show a control batch to the application, but they advance their po
 This one names no producer, so it ends no transaction.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import cache
 

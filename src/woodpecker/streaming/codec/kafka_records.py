@@ -8,8 +8,6 @@ A batch within the limits may have nine million records, so it is only ever open
 step reports its *work*, in units of one small record, which callers charge to a ``WorkBudget``.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from collections.abc import Generator, Iterable, Iterator, Sequence

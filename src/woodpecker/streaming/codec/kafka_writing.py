@@ -3,8 +3,6 @@
 A loop over the records would take most of a server's time while a consumer catches up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import repeat
 from operator import add, is_not

@@ -4,8 +4,6 @@ Four bytes of magic, one of format, 16 of digest (XXH3-128 of all that follows),
 then the body by zstd: msgpack of begin, end and the columns of ``Part`` and its marks, i64 little-endian.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 

@@ -1,7 +1,5 @@
 """Encodes a log's report of its needs as JSON, in the envelope that all records have."""
 
-from __future__ import annotations
-
 from msgspec.json import Decoder
 
 from woodpecker.log.formats import envelope

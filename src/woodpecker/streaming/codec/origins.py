@@ -1,7 +1,5 @@
 """Encodes the split that created a log, which that log keeps among its objects [C454]."""
 
-from __future__ import annotations
-
 from msgspec.json import Decoder
 
 from woodpecker.log.formats import envelope

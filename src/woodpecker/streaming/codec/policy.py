@@ -1,7 +1,5 @@
 """The bytes of a policy in the coordinator's order to a leader. They are not stored."""
 
-from __future__ import annotations
-
 import msgspec
 
 from woodpecker.errors import InvalidRequest

@@ -4,8 +4,6 @@ A key knows the class of its record, so what is read through it is typed. The by
 all records (woodpecker/log/formats/envelope.py), under kinds of their own.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

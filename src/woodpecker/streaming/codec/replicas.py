@@ -1,7 +1,5 @@
 """Encodes a replica's record and a snapshot's head as JSON, in the envelope that all records have."""
 
-from __future__ import annotations
-
 from msgspec.json import Decoder
 
 from woodpecker.log.formats import envelope

@@ -9,8 +9,6 @@ depends on where it lies, so it can be moved to another object unchanged. An obj
 slices, one after another. Nothing reads the vcid, which in a restored channel is the original's.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Assigns every pchannel to a node, by driving the state machine in ``core/cluster/assignment.py``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """Measures the load of the logs, and chooses the lightest fit node for a log that has none."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from woodpecker.streaming.coordinator.context import CoordinatorContext

@@ -1,7 +1,5 @@
 """Sends the copies of broadcasts to their partitions, in order [C825]. Use it on one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ Before the id of such a broadcast is released, a ``BroadcastExpiry`` names it. T
 sorted by time, so the work does not grow with the number of broadcasts that are kept.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The list of unfinished broadcasts in the counters [C25]. Use it on one event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

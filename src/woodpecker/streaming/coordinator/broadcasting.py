@@ -1,7 +1,5 @@
 """The coordinator's side of broadcasts. Use it on one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

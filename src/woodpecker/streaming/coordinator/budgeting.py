@@ -1,7 +1,5 @@
 """Tells the nodes how to space their blocks, by the rules of ``core/cluster/put_budget.py``."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """The coordinator's catalog, which holds the record of every channel in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_left, bisect_right, insort

@@ -5,8 +5,6 @@ the record of the first partition, once all have their cuts [C960]. A change of 
 repeats it, the coordinator sends the logs what the record says, as it does after a restore [C132].
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

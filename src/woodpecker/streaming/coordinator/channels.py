@@ -1,7 +1,5 @@
 """The coordinator's handlers for creating, finding, listing, changing and deleting channels."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

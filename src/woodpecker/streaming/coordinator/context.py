@@ -1,7 +1,5 @@
 """The dependencies that all parts of a coordinator share during one term."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import field
 

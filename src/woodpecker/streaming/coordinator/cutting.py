@@ -1,7 +1,5 @@
 """The coordinator's part in the cut of a backup. ``core/backup/cut.py`` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection

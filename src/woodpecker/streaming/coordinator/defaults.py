@@ -1,7 +1,5 @@
 """Keeps the cluster's default retention, and has the topics that follow it updated [C180]."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 

@@ -5,8 +5,6 @@ What changes within a few milliseconds is published together. A stream that fall
 streams or of changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

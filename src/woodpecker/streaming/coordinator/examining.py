@@ -1,7 +1,5 @@
 """Applies the rule of ``core/cluster/sickness.py`` to what the nodes report."""
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Removes the records of departed nodes, as ``core/cluster/forgetting.py`` decides."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress

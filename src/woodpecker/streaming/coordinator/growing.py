@@ -1,7 +1,5 @@
 """The steps of a growth that keep keys in order. ``core/channels/growth.py`` has the rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 

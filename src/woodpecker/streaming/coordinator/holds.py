@@ -1,7 +1,5 @@
 """Sets the holds of replicas in their partitions. ``core/tables/holds.py`` has the rules."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 

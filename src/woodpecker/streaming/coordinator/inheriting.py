@@ -3,8 +3,6 @@
 ``core/channels/inheritance.py`` has the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

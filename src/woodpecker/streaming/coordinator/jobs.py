@@ -1,7 +1,5 @@
 """Named background jobs with a limit on how many run at once."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine

@@ -1,7 +1,5 @@
 """Collects the coordinator's observations of the nodes. ``core/cluster/fleet.py`` interprets them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

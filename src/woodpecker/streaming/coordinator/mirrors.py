@@ -1,7 +1,5 @@
 """The coordinator's part in creating, changing, promoting and reverting mirrored topics."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Decides whether the cluster can serve a new channel in the mode that it asks for."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.channels.modes import CHOICES, MODES
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

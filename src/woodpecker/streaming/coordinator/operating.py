@@ -1,7 +1,5 @@
 """The coordinator's handlers for the requests of operators."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence

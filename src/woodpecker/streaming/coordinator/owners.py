@@ -1,7 +1,5 @@
 """The coordinator's requests to the leaders of pchannels."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.base.runtime.retry import Backoff

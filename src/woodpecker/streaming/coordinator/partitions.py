@@ -3,8 +3,6 @@
 Each is a channel of its own, named ``<topic>:<number>``, whose record names the topic.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """Creates the pchannels of a store, also those of the children of splits. Their number only grows."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

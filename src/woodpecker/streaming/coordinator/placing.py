@@ -1,7 +1,5 @@
 """Chooses the pchannel for a new channel."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

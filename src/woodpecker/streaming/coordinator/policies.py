@@ -1,7 +1,5 @@
 """Brings the policy of a topic into the logs of its partitions [C65]."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Carries out the plans of ``core/cluster/rebalancing.py``, on request or when they are due."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -3,8 +3,6 @@
 ``core/backup/adoption.py`` has the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 

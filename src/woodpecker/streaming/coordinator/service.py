@@ -3,8 +3,6 @@
 Any number of them may run. Those that do not lead refuse with NOT_LEADER and the leader's address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Wires together everything that a coordinator does while it leads."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

@@ -4,8 +4,6 @@ Leaders and readers make all their decisions from this metadata, and never from 
 entries of a batch have consecutive ticks: entry i has ``tick + i``.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from woodpecker.base.lazy_dataclasses import dataclass

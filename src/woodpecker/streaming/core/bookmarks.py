@@ -10,8 +10,6 @@ says that the bookmark is astride a growth. A reader ignores further columns and
 none of a partition that it does not name.
 """
 
-from __future__ import annotations
-
 import zlib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Sequence

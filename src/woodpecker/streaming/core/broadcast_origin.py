@@ -1,7 +1,5 @@
 """What a partition gets of a broadcast, and what its consumers learn about that broadcast."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.values import Properties
 

@@ -33,8 +33,6 @@ the level. So a new field that must not be lost is written only from its level o
 with a new kind or format. Any other new field has a default that is safe to fall back to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord

@@ -10,8 +10,6 @@ the tables are written into term records.
 The tables are in ``core/tables/``, and ``codec/checkpoint.py`` turns a fold into bytes and back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import field, fields
 from typing import Any

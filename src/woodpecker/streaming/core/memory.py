@@ -19,8 +19,6 @@ Nothing is known of new clients, so they come last and together get only half of
 The pool of large buffers has no part of its own. It shares the room of the caches.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Mapping, Sequence
 from enum import StrEnum

@@ -5,8 +5,6 @@ same one. A restore uses seqs and offsets again, but the new messages have other
 partition's creation tells it from those of other channels, and from earlier ones with its name.
 """
 
-from __future__ import annotations
-
 
 def message_id(created_tick: int, partition: int, tick: int, seq: int, index: int) -> str:
     """Return the id of a message. Clients in other languages build the same text."""

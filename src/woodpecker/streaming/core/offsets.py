@@ -15,8 +15,6 @@ existing messages are numbered backwards from there.
 The sequence numbers of a Kafka producer count records, separately in each channel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec import Struct

@@ -5,8 +5,6 @@ its CRC-32 in four bytes. The integers are the position's five fields, and then 
 origin if that is known. A position between messages, such as a read point, has -3 minus its tick.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from binascii import crc32
 from collections.abc import Sequence

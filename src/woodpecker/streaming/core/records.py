@@ -26,8 +26,6 @@
 ========================  =====================================================================
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from woodpecker.base.lazy_dataclasses import dataclass

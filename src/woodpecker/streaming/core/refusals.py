@@ -1,7 +1,5 @@
 """The error responses of nodes and coordinators, and the exception that carries them."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Long computations are generators, so that a driver can serve requests between their steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """The values that users and the service share: positions, starts, ends and filters."""
 
-from __future__ import annotations
-
 from dataclasses import astuple, field, fields, replace
 from enum import StrEnum
 from itertools import repeat, starmap

@@ -1,7 +1,5 @@
 """Stores the access rules: users, grants, ACLs, quotas and the secrets that the cluster generates."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from base64 import urlsafe_b64encode

@@ -4,8 +4,6 @@ The snapshot consists of pages, and of a head that says which version of each pa
 only a shortcut: if any part is missing or damaged, the records are listed instead.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

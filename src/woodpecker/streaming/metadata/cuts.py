@@ -1,7 +1,5 @@
 """Waits for the other side's next step in the record of a backup's cut."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.base.runtime.runtime import Runtime

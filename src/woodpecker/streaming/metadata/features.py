@@ -1,7 +1,5 @@
 """The store's feature level: reading it, deciding it for a new store, and raising it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.errors import InvalidRequest

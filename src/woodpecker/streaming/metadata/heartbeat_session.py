@@ -4,8 +4,6 @@ If the store has leases (``log/metadata/presence.py``), a heartbeat reads the re
 If each write costs money, heartbeats are rare, and the record says so.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Finds out how many pchannels store consumer groups."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

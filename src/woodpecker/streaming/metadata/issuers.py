@@ -1,7 +1,5 @@
 """Stores the last public keys of each OAuth issuer."""
 
-from __future__ import annotations
-
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import issuer_keys
 from woodpecker.streaming.core.access.tokens import KeptKeys, keys_to_keep

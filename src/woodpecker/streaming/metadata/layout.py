@@ -1,7 +1,5 @@
 """Reads and changes the record of a service's splits. ``core/splits/layout.py`` has its rules."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.streaming.codec.records import LAYOUT

@@ -1,7 +1,5 @@
 """The session of a streaming node: its record, and the heartbeats that show that it is alive."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Writes and reads the service's notes in the bucket. ``core/backup/notes.py`` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Iterable

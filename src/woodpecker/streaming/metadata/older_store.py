@@ -15,8 +15,6 @@ Every step may be repeated, also by several members at once. A wrong judgement i
 availability, because each takeover fences the previous leader.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from dataclasses import replace

@@ -5,8 +5,6 @@ runs. Any other newcomer waits for its next heartbeat. The fences of the logs ke
 either way, so a wrong verdict costs only availability.
 """
 
-from __future__ import annotations
-
 import logging
 import tempfile
 from collections.abc import Awaitable, Callable

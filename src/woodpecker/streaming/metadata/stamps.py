@@ -1,7 +1,5 @@
 """Writes and checks the stamps that reveal old metadata. ``core/backup/stamps.py`` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

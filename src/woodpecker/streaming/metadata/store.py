@@ -3,8 +3,6 @@
 Every change is a compare-and-swap (``log/metadata/cas.py``), decided by its effect [L6].
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Keeps what was measured in each log, and bounds the number of names that are shown."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

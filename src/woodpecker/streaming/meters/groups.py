@@ -5,8 +5,6 @@ leaders where their partitions end, so exactly one node reports a group, with or
 In a large cluster it first asks the coordinator which logs have changed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

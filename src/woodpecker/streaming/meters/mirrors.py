@@ -1,7 +1,5 @@
 """Measures how long ago each mirrored topic was complete, and whether it has stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.runtime.runtime import Runtime

@@ -1,7 +1,5 @@
 """Measures the nodes and snapshots of all replicas, by asking the coordinator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Runs the meters of one node."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Turns the reports of Iceberg sinks into metrics, which therefore remain when a sink dies."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ and finding the offset there may need a read. That is done once for each positio
 own, so an idle service reads nothing and a slow bucket delays no other metric.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Measures the size and the throughput of topics."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 

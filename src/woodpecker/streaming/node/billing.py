@@ -1,7 +1,5 @@
 """Measures what a node's requests cost, and spaces its logs' blocks by ``core/cluster/bill.py``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter, deque

@@ -4,8 +4,6 @@ They identify channels by number while grants use names, so the node that knows 
 them.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Gathers a node's evidence for ``core/cluster/sickness.py``, and learns the verdicts."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Counts a node's consumers, sessions and new connections for ``core/cluster/client_load.py``."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """What one leader's log takes of a directory's disk, and what that disk allows it to do."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

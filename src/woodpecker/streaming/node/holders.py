@@ -6,8 +6,6 @@
 callers take success to mean that the records are gone, so it is refused instead of being limited.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

@@ -3,8 +3,6 @@
 ``core/tables/holds.py`` has the rules. Every function may raise Refused or WoodpeckerError.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from woodpecker.log.rules.channel_snapshots import logs_in

@@ -1,7 +1,5 @@
 """Lets the journals prove a read point, by the rules of ``log/rules/journal_proofs.py``."""
 
-from __future__ import annotations
-
 import logging
 
 from woodpecker.log.rules import journal_proofs as rules

@@ -1,7 +1,5 @@
 """The splits that a node knows of."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of
 from woodpecker.streaming.core.splits.slots import NO_SPLITS
 

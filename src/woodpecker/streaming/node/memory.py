@@ -5,8 +5,6 @@ Transfers never wait: they borrow what is free in their part, through ``base/hos
 The caches of ``read/tail.py`` get the rest. ``stalls.py`` takes memory back from stalled clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

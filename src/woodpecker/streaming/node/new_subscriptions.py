@@ -4,8 +4,6 @@ A client that cannot reach the coordinator subscribes only to the partitions tha
 opened the channel.
 """
 
-from __future__ import annotations
-
 import logging
 
 from woodpecker.base.runtime.runtime import Runtime

@@ -1,7 +1,5 @@
 """The queue of outgoing frames of one stream."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """Drives the state machine in ``core/cluster/owner.py``, which opens and closes a pchannel on this node."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Tells other members where the partitions of a log end, so that they can measure lag."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.requests.groups import ListEnds, PartitionEnds
 

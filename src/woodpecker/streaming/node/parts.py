@@ -5,8 +5,6 @@ read or manage. It can write only under the name of that replica's running save.
 anything about contents, so nobody can confirm or plant those of another snapshot.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress

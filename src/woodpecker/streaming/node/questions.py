@@ -4,8 +4,6 @@ The fold includes batches that are not acknowledged yet, and that a failover may
 chooses between ``leader.durable``, which leaves those out, and ``leader.sequenced``, which does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping
 from functools import partial
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Quota accounting and enforcement on one node. ``core/access/quotas.py`` has the rules."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -5,8 +5,6 @@ began after the request arrived [C30], because a replaced leader does not know w
 has acknowledged. One proof covers all partitions of a log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

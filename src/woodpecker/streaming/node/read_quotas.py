@@ -1,7 +1,5 @@
 """Keeps one node's shares of the quotas on reading, and finds those that apply to a channel."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from woodpecker.base.runtime.runtime import Runtime

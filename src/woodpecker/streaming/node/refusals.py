@@ -1,7 +1,5 @@
 """Translates errors of the log into refusals, which tell a client what to do next."""
 
-from __future__ import annotations
-
 from woodpecker.errors import (
     Conflict,
     Corrupt,

@@ -1,7 +1,5 @@
 """A node's AssignmentService, which forwards everything to the current coordinator."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tells the groups that a leader coordinates where they stood in a topic that is being restored."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.batch_meta import Commit
 from woodpecker.streaming.core.groups import share
 from woodpecker.streaming.core.groups.records import Committed, Group, size_of_offset

@@ -1,7 +1,5 @@
 """The lifecycle that the server sides of Produce, Consume and Work streams share."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod

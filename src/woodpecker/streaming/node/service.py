@@ -1,7 +1,5 @@
 """The streaming node's implementation of the services in ``streaming/ports.py``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

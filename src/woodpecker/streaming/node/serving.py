@@ -1,7 +1,5 @@
 """The interface through which consumers use the leader of their pchannel."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

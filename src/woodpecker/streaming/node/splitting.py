@@ -1,7 +1,5 @@
 """Splits a leader's log, and cleans up after an attempt that failed. See ``core/splits/layout.py``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ Whoever holds memory for a client says how to see its progress, and how to free 
 often means disconnecting it. ``core/memory.py`` has the rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

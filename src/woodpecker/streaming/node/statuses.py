@@ -1,7 +1,5 @@
 """The ManagerService.Status stream, which reports the state of each pchannel on this node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 

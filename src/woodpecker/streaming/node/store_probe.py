@@ -1,7 +1,5 @@
 """Finds out whether this node can use the store, by writing an object of a block's size."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from contextlib import suppress
 from itertools import cycle

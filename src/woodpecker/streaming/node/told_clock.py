@@ -1,7 +1,5 @@
 """The node's wall clock as it is reported to coordinators."""
 
-from __future__ import annotations
-
 from woodpecker.base.runtime.runtime import Runtime
 
 MOST_JUMP_US = 60_000_000  # a larger step between two readings counts as a jump

@@ -1,7 +1,5 @@
 """A leader's unary requests: pauses, settings, states, offsets and control records."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import structs

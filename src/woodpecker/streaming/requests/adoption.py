@@ -1,7 +1,5 @@
 """The request that hands the snapshots of 0.6.0 over to the service (``streaming/adoption.py``)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

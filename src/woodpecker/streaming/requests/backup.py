@@ -1,7 +1,5 @@
 """The requests for the cut of a backup, and for restoring a channel. All may be repeated."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What all unary requests share."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 
 

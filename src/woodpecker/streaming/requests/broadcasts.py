@@ -1,7 +1,5 @@
 """The requests about broadcasts (BroadcastService)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import field
 

@@ -1,7 +1,5 @@
 """The requests that manage channels, members and the placement of logs (ManagerService)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The requests that members send each other for Kafka's groups and transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The requests about what a partition keeps for replicas, and whether it can continue a state."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """The requests with which a copier fills mirrored topics, and their replies. All may be repeated."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

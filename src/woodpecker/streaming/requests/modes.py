@@ -1,7 +1,5 @@
 """The request that asks whether a channel can have a mode."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.requests import Request
 

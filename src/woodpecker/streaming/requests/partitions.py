@@ -1,7 +1,5 @@
 """The unary requests that the leader of a partition answers (HandlerService)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import field
 

@@ -4,8 +4,6 @@ Both may be repeated. They are refused with LATER while a quota's rate is used u
 channel was deleted, and with NOT_FOUND if the replica was.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.requests.base import Request
 from woodpecker.streaming.requests.replicas import ReplicaRef

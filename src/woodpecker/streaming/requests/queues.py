@@ -4,8 +4,6 @@ Each request goes to the leader of ``pchannel`` and concerns one partition. It c
 with MOVED, GONE, LATER or UNAVAILABLE, and may be repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

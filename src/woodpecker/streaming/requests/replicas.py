@@ -16,8 +16,6 @@ All may be repeated. Each open replica has a random ``session``, which owns its 
 with GONE if the channel was deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The requests that read and change the cluster's default retention."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.requests import Request
 

@@ -1,7 +1,5 @@
 """The requests that spread existing partitions over more processes, by splitting and moving logs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

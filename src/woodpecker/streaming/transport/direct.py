@@ -4,8 +4,6 @@ Each frame follows its length, a big-endian u32. In Python this costs less CPU t
 ``grpc_route.py`` decides when a stream uses such a connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Sets up direct connections, on the server's side and the client's. See ``grpc_route.py``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

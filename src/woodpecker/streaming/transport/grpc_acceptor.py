@@ -12,8 +12,6 @@ plain grpcio 1.85 answered 35 calls a second, and another member's call timed ou
 module it answered 640, and that call usually took 80 ms.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """TLS for gRPC. It uses the same files as the LogStore nodes, and reloads them when they change."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -5,8 +5,6 @@ as much in memory. A server therefore counts the values of untrusted frames firs
 descriptors, and without allocating anything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A ``Dialer`` over gRPC, which opens one channel for each address when it is first used."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -6,8 +6,6 @@ descriptors. A field whose default is not zero is ``optional`` in protobuf, wher
 default. Columns are copied as a whole.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import deque
 from collections.abc import Callable, Generator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Authenticates a client's calls, each with a fresh proof that the client knows its key."""
 
-from __future__ import annotations
-
 import logging
 from urllib.parse import parse_qsl, urlencode
 

@@ -6,8 +6,6 @@ bypass these tasks, and those of the user, while they are idle. Waking a task co
 frame.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator
 from functools import partial

@@ -14,8 +14,6 @@ gRPC does not reveal the size of a frame before it has all of it in memory. A cl
 ``COMING`` with the size before a large frame.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from math import inf

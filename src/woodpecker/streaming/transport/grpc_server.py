@@ -1,7 +1,5 @@
 """Serves the streaming services over gRPC, with reflection, TLS and authentication."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Ends the streams that were opened with an OAuth token when it expires, unless it is renewed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The settings of the gRPC transport, which clients and servers share."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 
 MIB = 1 << 20

@@ -4,8 +4,6 @@ The trailer ``wp-refusal-bin`` holds the whole refusal, and the status serves cl
 read it. A status without that trailer comes from gRPC itself or from a proxy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from google.protobuf.message import DecodeError

@@ -1,7 +1,5 @@
 """Keeps the OAuth token of a native client current."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

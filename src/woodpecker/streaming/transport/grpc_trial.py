@@ -1,7 +1,5 @@
 """Tries ``grpc_acceptor.py`` with the installed gRPC, on a server of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Writes and reads protobuf's bytes directly, where its library would be slow or copy too often."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ direction. A server's work runs in the context in which the server was created, 
 process that is stopped or killed neither receives nor responds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections import deque

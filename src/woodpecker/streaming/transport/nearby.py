@@ -1,7 +1,5 @@
 """A ``Dialer`` that reaches the services of its own process without the network."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from woodpecker.streaming.ports import Dialer, Endpoint

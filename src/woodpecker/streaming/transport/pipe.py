@@ -1,7 +1,5 @@
 """One direction of a stream: a bounded queue of frames that can be closed, refused and cut."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

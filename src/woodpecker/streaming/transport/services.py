@@ -1,7 +1,5 @@
 """The services at one address, and the dispatch of streams and requests to them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Encodes a batch once for all the consumers that follow its channel."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator
 from dataclasses import replace

@@ -14,8 +14,6 @@ parser (``json_columns.py``). With a schema registry, ``registry.py`` is the dec
 ``aliases.py`` finally adds second names for nested fields that differ only in case.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from importlib import import_module
 from typing import Literal

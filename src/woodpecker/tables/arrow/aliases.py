@@ -5,8 +5,6 @@ Arrow, both names select the first field. Renaming the second field would break 
 select it with polars or pyarrow, so it is repeated under the name that DuckDB would give it.
 """
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any
 

@@ -4,8 +4,6 @@ The versions of a schema and the branches of a union pose the same problem: a va
 types. Both are therefore merged by the same rules.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress

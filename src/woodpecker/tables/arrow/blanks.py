@@ -1,7 +1,5 @@
 """Finds payloads that are empty or only white space, such as the blank lines of a file."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any

@@ -1,7 +1,5 @@
 """Builds columns from decoded payloads. A value that does not fit costs only its own cell."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from itertools import accumulate, chain, repeat

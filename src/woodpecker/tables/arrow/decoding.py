@@ -5,8 +5,6 @@ date, time, timedelta, lists and dicts. A JSON number with a fraction or an expo
 ``msgspec.Raw``, so that it keeps its digits until the type of its column is known.
 """
 
-from __future__ import annotations
-
 import json
 from codecs import BOM_UTF8
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finds the numbers that float64 would round."""
 
-from __future__ import annotations
-
 import math
 import sys
 from array import array

@@ -5,8 +5,6 @@ for times. This one falls back to text for a field whose values have no common t
 numbers: queries would compare those as strings without any error.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from datetime import date, datetime, time, timedelta

@@ -3,8 +3,6 @@
 This is only a shortcut. It declines every batch for which ``builders.py`` might give another result.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Describes the payloads and values that do not fit a table."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 import msgspec

@@ -1,7 +1,5 @@
 """Warns about what may surprise the reader of a table, but does not stop the read."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Turns payloads into the columns that the caller asked for, and reports those that do not fit."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Reads the payloads and keys of a table with a schema registry."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from copy import copy

@@ -1,7 +1,5 @@
 """What logs and channels supply to a table, and helpers that build columns from buffers."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import AsyncGenerator, Sequence
 from itertools import accumulate, chain

@@ -1,7 +1,5 @@
 """Chooses and reads the payloads from which a schema is inferred."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """Builds the columns that have no columns inside them: text, numbers, times and the like."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads the schemas that callers give, in which types may be written as pyarrow prints them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """What ``to_arrow`` returns in the asyncio API."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterator

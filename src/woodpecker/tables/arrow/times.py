@@ -1,7 +1,5 @@
 """Reads dates, times and durations in their usual forms."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal

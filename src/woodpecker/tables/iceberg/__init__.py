@@ -20,8 +20,6 @@ Most modules of this package import pyiceberg, so callers load them only after `
    what a killed sink has left.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Finds a catalog as pyiceberg does, and turns the errors of catalogs and buckets into ours."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Each object in an array takes a cell in every column that any such object has ev
 payload such as ``{"items": [{}, {}, ...]}`` can therefore become gigabytes of nulls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

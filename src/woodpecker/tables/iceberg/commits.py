@@ -4,8 +4,6 @@ pyiceberg's own transaction copies the table's metadata a dozen times, repeats a
 a race, and every hundred commits rewrites up to 8 MiB of manifests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

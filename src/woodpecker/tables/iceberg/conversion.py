@@ -1,7 +1,5 @@
 """Turns messages into rows. A row in which a value is missing keeps its payload and the reason."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
 from contextlib import suppress

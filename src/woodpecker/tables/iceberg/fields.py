@@ -1,7 +1,5 @@
 """Decides which fields of payloads get a column, and of which type. A type never changes later."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
 from itertools import chain

@@ -6,8 +6,6 @@ partitions with many rows have an open file. The rows of the others are sorted b
 spilled to the local disk, so that each of them gets one file at the end.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Keeps a registry that lags from deciding that a message cannot be decoded."""
 
-from __future__ import annotations
-
 import logging
 
 from woodpecker.base.runtime.retry import Backoff

@@ -1,7 +1,5 @@
 """Checks the arguments of ``Channel.to_iceberg``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from inspect import iscoroutinefunction
 

@@ -5,8 +5,6 @@
 intent, any sink deletes the files that no snapshot has, because no sink commits files that old.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any

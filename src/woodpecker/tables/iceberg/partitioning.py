@@ -1,7 +1,5 @@
 """Reads a table's partitioning as Spark's SQL writes it, and sorts rows into its partitions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -4,8 +4,6 @@ A number, or a value of Avro, goes into a second column of its own type. Anythin
 column of JSON text beside the field's. The fields that have no column share one in their object.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import field
 from functools import partial

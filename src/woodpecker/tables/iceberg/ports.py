@@ -1,7 +1,5 @@
 """What the sink needs of a channel and of a table."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Keeps track of where a sink stands in its channel, and of the gaps that it may pass."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Stores a sink's reports in its subscription. ``core/reports.py`` describes them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

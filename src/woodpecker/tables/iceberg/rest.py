@@ -1,7 +1,5 @@
 """Gives the sink's requests to a REST catalog a time limit, and disbelieves a gateway's answers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Lets the sinks of one event loop share their memory, so that fifty need little more than one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

@@ -1,7 +1,5 @@
 """Puts a sink together from a channel and a table of pyiceberg."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing

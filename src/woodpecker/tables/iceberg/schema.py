@@ -4,8 +4,6 @@ A column whose name or type does not tell its field says so in its comment. The 
 all that a sink needs, and one commit of the catalog changes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import count
 from typing import Any

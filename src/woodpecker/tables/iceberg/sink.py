@@ -1,7 +1,5 @@
 """Copies a channel into a table, by the rules of ``core/progress.py``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

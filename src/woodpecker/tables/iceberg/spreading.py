@@ -4,8 +4,6 @@ Arrow's parser knows only the fields themselves. It reads a field that has both 
 ``double`` column as ``double``, and its whole numbers are then moved, as ``placing.py`` would do.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Puts files into a table's storage: with bounded memory in a bucket, and durably in a directory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, Any

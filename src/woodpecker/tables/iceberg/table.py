@@ -1,7 +1,5 @@
 """Creates, changes and commits to an Iceberg table through pyiceberg. Everything here blocks."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Runs a table's blocking calls in a thread, so that files are written while messages are read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Reads Avro values with fastavro, and writes them as JSON."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterator, Sequence

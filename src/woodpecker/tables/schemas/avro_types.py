@@ -3,8 +3,6 @@
 fastavro's table of logical types is shared by the whole process, so ours have a prefix.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal

@@ -1,7 +1,5 @@
 """Decodes payloads and keys in Confluent's framing: a zero byte, a schema's id, and the value."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The address of a schema registry, and the requests that read schemas from it."""
 
-from __future__ import annotations
-
 import re
 import ssl
 import time  # noqa: TID251  the requests block a thread of their own, outside any simulation

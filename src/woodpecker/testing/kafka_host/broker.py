@@ -1,7 +1,5 @@
 """One test broker inside the host: a service on a store in memory, behind a relay."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager

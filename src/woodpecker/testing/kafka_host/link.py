@@ -4,8 +4,6 @@ A test may patch any function and freeze any clock. So this module reads no cloc
 no thread, and binds what it needs when it is imported. Its time limits are those of sockets.
 """
 
-from __future__ import annotations
-
 import _socket
 import atexit
 import os

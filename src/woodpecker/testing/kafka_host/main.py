@@ -1,7 +1,5 @@
 """The program of the host, which runs the brokers of one test process until that one ends."""
 
-from __future__ import annotations
-
 import asyncio
 import faulthandler
 import gc

@@ -4,8 +4,6 @@ The caller sends the host's token, a length and a ``Call``. The host sends a ``R
 connection.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

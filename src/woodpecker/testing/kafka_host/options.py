@@ -1,7 +1,5 @@
 """Turns the arguments of ``KafkaBroker``, with Kafka's names for its settings, into options. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Run as a script, ``python -I -S launch.py PARENT NETNS_FD ARGV...`` (``-``: stay
 uses nothing but the standard library, so the program is there some milliseconds later, under the same pid.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -3,8 +3,6 @@
 The simulators have their own in ``tests/kit/stream_sim/town.py``, where tests replace the class ``Member``.
 """
 
-from __future__ import annotations
-
 from typing import Any, Self
 
 from woodpecker.log.client import Client

@@ -1,7 +1,5 @@
 """MinIO: a real S3 server that honours Woodpecker's conditions and syncs what it stores."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """One server process on loopback: start, wait until it answers, stop, kill, start again."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ Loss is what an application sees of it under TCP: now and then everything stands
 sent again. Nothing is ever dropped, reordered or changed, for TCP does not let that happen either.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """SeaweedFS: a real S3 server that honours every condition Woodpecker needs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

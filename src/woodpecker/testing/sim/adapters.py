@@ -1,7 +1,5 @@
 """The adapters of one simulated client, whose logs are of kind ``object``."""
 
-from __future__ import annotations
-
 from woodpecker.app.store.marker import check_store
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest

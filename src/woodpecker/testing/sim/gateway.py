@@ -1,7 +1,5 @@
 """A simulated bucket's handling of checksums, and the damage to uploads on their way to it."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Literal

@@ -4,8 +4,6 @@ A request takes time there and back. Its effect is the world's doing: it happens
 the caller still waits, lives or runs. ``Server`` is what several lines lead to.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

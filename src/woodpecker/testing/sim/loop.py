@@ -6,8 +6,6 @@ Code without a marker belongs to the environment: servers, networks and the faul
 
 # ruff: noqa: SLF001  a loop is made of the private parts of asyncio's
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import gc

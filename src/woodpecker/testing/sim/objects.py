@@ -4,8 +4,6 @@ Listings are as strong as the port promises (a page shows what is there when it 
 small pages, so that much can happen in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Simulated metadata store: records in memory, reached over a line that loses, delays and repeats."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from woodpecker.base.runtime.runtime import Runtime

@@ -1,7 +1,5 @@
 """What happened in a run, as text: virtual time, who, to whom, what. One run, one text."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.errors import WoodpeckerError

@@ -4,8 +4,6 @@
 hang is an error at once, and a seed always does the same. ``docs/reference/log-details.md`` has an example.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

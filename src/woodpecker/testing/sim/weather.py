@@ -1,7 +1,5 @@
 """What can go wrong, and how often: every fault has a name under which runs count it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """A simulated world: the servers everybody shares, and processes with a client each, on one loop."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

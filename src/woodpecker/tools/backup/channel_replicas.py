@@ -4,8 +4,6 @@
 from a user's log. So the channel is never visible without them, and shares nothing with its original.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from contextlib import aclosing

@@ -4,8 +4,6 @@ Its messages go straight into a new log, and never pass through a member. The se
 that log, so the topic appears whole or not at all [C245].
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Container, Sequence
 from contextlib import aclosing, suppress

@@ -5,8 +5,6 @@ and what its checksum is. So the folds are added first, and an object is then ch
 as its bytes pass, which also lets an error name the damaged channel.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Chooses the backup in a place from which single logs and channels are restored."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Stores a log's export in a place as chunks and a recipe, and reads it back as frames."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence

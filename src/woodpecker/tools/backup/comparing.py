@@ -5,8 +5,6 @@ words that complete the sentence "It exists, and ...", or as "" if there is none
 from ordinary use, such as the progress of a consumer. It is kept, and reported in a warning.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

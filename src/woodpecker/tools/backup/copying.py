@@ -15,8 +15,6 @@ that was acknowledged before it began, and all its data matched the store's own 
 keeps what could be copied, lists what it lacks, and ends with an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Container, Sequence

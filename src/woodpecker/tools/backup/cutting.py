@@ -1,7 +1,5 @@
 """A backup's part in its cut. ``streaming/core/backup/cut.py`` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

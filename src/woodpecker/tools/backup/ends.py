@@ -3,8 +3,6 @@
 ``streaming/core/backup/ends.py`` has the rules. This only reads, so no server takes part or waits.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from dataclasses import replace

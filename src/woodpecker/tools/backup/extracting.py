@@ -7,8 +7,6 @@ slices too, because the restored channel gets an empty log.
 ``streaming/core/backup/extracting.py`` has the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Container, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial

@@ -1,7 +1,5 @@
 """Backs a store up to a place, and sends only what the store's last backup there lacks [C241]."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The index of a backup, which names its logs and holds the streaming service's records."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Keeps a store's record of its last good backup in line with the backups and verdicts in a place."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 

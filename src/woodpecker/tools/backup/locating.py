@@ -1,7 +1,5 @@
 """Opens the place at a URL, and keeps places and stores apart."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import AsyncIterator

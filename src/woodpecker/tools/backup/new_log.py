@@ -3,8 +3,6 @@
 ``streaming/core/backup/adoption.py`` has the rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator

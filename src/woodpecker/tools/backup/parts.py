@@ -1,7 +1,5 @@
 """Restores chosen logs and channels of a backup into a store that is in use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import field

@@ -6,8 +6,6 @@ before. So a place needs no compare-and-swap, and the loss of one version loses 
 is lost, the catalog is rebuilt from the backups' indexes.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

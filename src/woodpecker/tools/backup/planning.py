@@ -1,7 +1,5 @@
 """Decides what a backup holds: which logs, where each ends, and the service's records."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from collections.abc import Set as AbstractSet

@@ -1,7 +1,5 @@
 """Reports everything that went wrong in a backup or a restore, which go on after a problem."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Reads the streaming service's records for a backup."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -4,8 +4,6 @@
 not ahead of the cut, and neither garbage collection nor a trim has passed them.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping

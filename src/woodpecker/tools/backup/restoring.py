@@ -1,7 +1,5 @@
 """Restores a whole backup as a new store, or one plain log of it into any store."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Makes a streaming service of the logs and records that a restore has imported."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Opens a backup for a restore, in the same way whether it is a directory or lies in a place."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress

@@ -4,8 +4,6 @@ The checksums of a backup cover whole files and chunks. So each part is verified
 that it had in the store, and damage to other parts does not matter.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from contextlib import aclosing

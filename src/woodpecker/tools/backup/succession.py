@@ -5,8 +5,6 @@ had all of its entries when it took over. Later backups inherit this, because tr
 soon make a comparison impossible. It only guides a restore, and never lets a pruning remove anything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Verifies and prunes the backups in a place."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Copies ACLs through the Kafka ports of both clusters, and checks them before a promotion."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -3,8 +3,6 @@
 Each setting is removed when it is applied, and any that remain are refused by name.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 from contextlib import AsyncExitStack

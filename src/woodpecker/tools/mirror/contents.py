@@ -1,7 +1,5 @@
 """Compares the messages of a partition with its source's, where offsets alone leave a doubt."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections import deque

@@ -3,8 +3,6 @@
 The copier has no state of its own, so it can be killed at any time, and several can run at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress

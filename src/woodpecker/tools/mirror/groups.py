@@ -1,7 +1,5 @@
 """Copies the committed offsets of consumer groups, and removes those that the source has deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 
 from woodpecker.base.runtime.waves import in_pool

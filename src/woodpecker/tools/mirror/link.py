@@ -1,7 +1,5 @@
 """Joins a source to this service, with the steps that copying, status and promotion share."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Signs the tokens for a login to Amazon MSK with IAM, through AWS's own signer."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

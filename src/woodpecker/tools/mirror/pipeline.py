@@ -5,8 +5,6 @@ latency of a distant bucket limits nothing until the window is full. After any e
 leaves the pipeline, and the copier adds it again when it has compared both sides.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Finds out what a mirror would copy and what it cannot, without changing anything."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import field, replace
 

@@ -1,7 +1,5 @@
 """Makes mirrored topics writable, once ``core/readiness.py`` finds nothing against it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 

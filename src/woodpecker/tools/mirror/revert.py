@@ -4,8 +4,6 @@ This is the only part of the mirror that writes to the source. Each step can be 
 leaves a state from which a new check finds the remaining ones.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@
 the topic was written to, and a promotion below feature level 6 forgets the time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

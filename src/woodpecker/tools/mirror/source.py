@@ -1,7 +1,5 @@
 """The questions that the mirror asks of the source cluster. None of them changes anything there."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple

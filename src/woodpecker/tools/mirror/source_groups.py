@@ -1,7 +1,5 @@
 """The questions about a single group of the source that its listing does not answer."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 

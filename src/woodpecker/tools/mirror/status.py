@@ -1,7 +1,5 @@
 """Shows how mirrored topics and their groups compare with the source. It needs no running copier."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

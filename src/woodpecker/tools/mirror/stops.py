@@ -4,8 +4,6 @@ There the reason outlives the copier, and other programs can show it. A copier r
 has copied something in each partition that has more, and no mark for deleted keys is left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, KeysView, Mapping
 
 from woodpecker.base.runtime.waves import in_pool

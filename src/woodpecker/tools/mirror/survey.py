@@ -1,7 +1,5 @@
 """Gathers the facts from which ``core/readiness.py`` decides. It changes nothing in either cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field, replace

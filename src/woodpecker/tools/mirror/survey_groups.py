@@ -1,7 +1,5 @@
 """Gathers the facts about consumer groups for ``survey.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 No error quotes a token, a secret, or free text from the endpoint, which may repeat either.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 from base64 import b64encode

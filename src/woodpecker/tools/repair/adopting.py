@@ -1,7 +1,5 @@
 """Makes sure that a repair works on the metadata that the operator means [C583]."""
 
-from __future__ import annotations
-
 from woodpecker.app.store.marker import restore_marker, store_at
 from woodpecker.app.store.pairing import PairingNotes
 from woodpecker.errors import InvalidRequest

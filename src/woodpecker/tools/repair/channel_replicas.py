@@ -1,7 +1,5 @@
 """Lists the snapshots of channels' replicas again from their heads, after old or lost metadata [C1202]."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds the logs whose manifests are stale, and those that the metadata does not know at all."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 

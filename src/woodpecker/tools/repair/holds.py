@@ -1,7 +1,5 @@
 """Lists the holds that repairs have left on a store."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from woodpecker.base.runtime.waves import together

@@ -1,7 +1,5 @@
 """Finds the segments of one log in buckets, the buffer directory and on nodes, without a manifest."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import field, replace
 

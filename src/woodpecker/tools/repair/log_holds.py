@@ -4,8 +4,6 @@ A hold is a cursor or a field of the manifest. A record under ``meta/holds/`` is
 only so that ``status`` need not read every log.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Finds the last options of a log among its old manifest and its notes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

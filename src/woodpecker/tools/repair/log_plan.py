@@ -1,7 +1,5 @@
 """Plans the repair of one log from its old manifest, its notes and its data. This writes nothing."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import field, replace
 

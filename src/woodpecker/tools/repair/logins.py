@@ -1,7 +1,5 @@
 """Keeps a repair from admitting strangers, or anybody whose access has been taken away."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from woodpecker.log.environment import Environment

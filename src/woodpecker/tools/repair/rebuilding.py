@@ -4,8 +4,6 @@
 adds, and deletes nothing before that. So it can be interrupted and repeated at any point.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.base.runtime.prefetch import closing

@@ -1,7 +1,5 @@
 """Lists a replica's snapshots again, if its log or channel has been trimmed past those that the metadata lists."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace

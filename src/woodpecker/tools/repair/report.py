@@ -1,7 +1,5 @@
 """What a repair tells the operator."""
 
-from __future__ import annotations
-
 from dataclasses import field
 
 from woodpecker.base.lazy_dataclasses import dataclass

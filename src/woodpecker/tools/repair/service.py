@@ -5,8 +5,6 @@ derived from the logs, so an interrupted repair can simply be repeated. Offsets,
 transactions are stored in the logs, and need no repair.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterator
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ unfinished change explains it, and if a second survey finds the very same one. T
 stood still while the logs were read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import replace
 

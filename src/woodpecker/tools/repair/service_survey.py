@@ -1,7 +1,5 @@
 """Reads the streaming service's logs, and works out the records that they require."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Repairs a whole store: first its logs, then the streaming service, and last a lost marker."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

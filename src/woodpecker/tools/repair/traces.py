@@ -7,8 +7,6 @@ which serves one machine, and shows no trace of them.
 sign that the store uses another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path

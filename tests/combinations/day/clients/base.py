@@ -4,8 +4,6 @@ A client is made for one service and one login, and each of its steps connects a
 pair of key and payload, both text. A position to reset to is "earliest", "latest" or a datetime.
 """
 
-from __future__ import annotations
-
 import enum
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The day's steps through the command line, which runs in this process."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """The day's steps through the HTTP API."""
 
-from __future__ import annotations
-
 import json
 import time
 import urllib.error

@@ -1,7 +1,5 @@
 """The day's steps through Kafka's protocol, with librdkafka."""
 
-from __future__ import annotations
-
 import logging
 import time
 from contextlib import closing, contextmanager

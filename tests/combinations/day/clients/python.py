@@ -1,7 +1,5 @@
 """The day's steps through the asyncio API and through the blocking API."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """Stored groups and keys of issuers keep their meaning. An archive is named by its commit."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

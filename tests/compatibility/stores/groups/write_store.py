@@ -3,8 +3,6 @@
 Run it in an empty directory, and pack ``store`` and ``token`` as ``COMMIT.tar.xz``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

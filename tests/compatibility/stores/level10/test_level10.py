@@ -1,7 +1,5 @@
 """What feature level 10 stores is there, and can still be used. An archive is named by its commit."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

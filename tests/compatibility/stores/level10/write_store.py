@@ -6,8 +6,6 @@ second expire. The first sample, ef29041b, has only that channel.
 python -m tests.compatibility.stores.level10.write_store NAME     makes tests/compatibility/stores/level10/NAME.tar.xz
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tarfile

@@ -6,8 +6,6 @@ in the log. ``outdated.sqlite`` is the metadata from before the second round and
 python -m tests.compatibility.stores.level11.write_store NAME     makes tests/compatibility/stores/level11/NAME.tar.xz
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

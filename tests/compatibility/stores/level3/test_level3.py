@@ -1,7 +1,5 @@
 """The archives, transactions and groups that 3a66e54 stored at feature level 3 are all there."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

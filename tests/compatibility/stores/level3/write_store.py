@@ -6,8 +6,6 @@ The store has archived, compacted and trimmed logs, and a checkpoint in which ev
 has rows. ``COMMIT.tar.xz`` also holds a backup of it, and what the release itself read from it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

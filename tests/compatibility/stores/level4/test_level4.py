@@ -1,7 +1,5 @@
 """The work queues and the share group that d1b090a stored at feature level 4 are all there."""
 
-from __future__ import annotations
-
 import asyncio
 import tarfile
 from pathlib import Path

@@ -6,8 +6,6 @@ The store has a work queue with finished, returned, dead and undelivered message
 letter is not sent yet, and a share group. ``COMMIT.tar.xz`` also holds a backup of it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Nothing in the store expires during a test. Its retention is a century, and a le
 expired group offsets after an hour.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

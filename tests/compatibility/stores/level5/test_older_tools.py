@@ -1,7 +1,5 @@
 """The commands of 27bd2caa do not check a store's feature level, and must not damage it [C49]."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -11,8 +11,6 @@ indexed segment, because that takes 64 MiB.
 the log records of this level, and what the release itself read from the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -3,8 +3,6 @@
 A table names its files by their absolute locations, so the sample's locations have a scheme of their own.
 """
 
-from __future__ import annotations
-
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.io.pyarrow import PyArrowFileIO
 

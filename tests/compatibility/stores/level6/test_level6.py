@@ -1,7 +1,5 @@
 """All that release 0.2.0, which is e1653240, stored at feature level 6 is there, and can still be used."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -12,8 +12,6 @@ sink has yet to read six messages, and what the release itself read from the sto
 from before the last checkpoints, so that a restore has to read the log records of this level.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

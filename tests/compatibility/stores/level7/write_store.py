@@ -3,8 +3,6 @@
 python tests/compatibility/stores/level7/write_store.py NAME     makes tests/compatibility/stores/level7/NAME.tar.xz
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tarfile

@@ -6,8 +6,6 @@ restored from it, and has a log that was deleted under a hold. ``place`` has a b
 python -m tests.compatibility.stores.level8.write_store NAME     makes tests/compatibility/stores/level8/NAME.tar.xz
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tarfile

@@ -5,8 +5,6 @@ Both partitions have joined slices, and the first slice of partition 0 has lost 
 python -m tests.compatibility.stores.level9.write_store NAME     makes tests/compatibility/stores/level9/NAME.tar.xz
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tarfile

@@ -1,7 +1,5 @@
 """What a store holds for programs that speak Kafka, through the port of the broker."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import hashlib

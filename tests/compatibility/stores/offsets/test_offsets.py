@@ -1,7 +1,5 @@
 """What programs that speak Kafka left behind under earlier versions is there, and goes on."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

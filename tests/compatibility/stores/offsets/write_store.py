@@ -5,8 +5,6 @@
 It holds ``store`` and ``contents.json``: what the version that wrote it read from it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A stored partial archive stays partial and readable. A sample is named by its commit."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

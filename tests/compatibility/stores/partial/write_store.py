@@ -3,8 +3,6 @@
 python -m tests.compatibility.stores.partial.write_store COMMIT     makes COMMIT.tar.xz in this folder
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tarfile

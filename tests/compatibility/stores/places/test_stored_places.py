@@ -1,7 +1,5 @@
 """A place that an earlier version wrote is verified, restored, added to and pruned."""
 
-from __future__ import annotations
-
 import asyncio
 import tarfile
 from pathlib import Path

@@ -3,8 +3,6 @@
 python tests/compatibility/stores/places/write_place.py NAME     makes tests/compatibility/stores/places/NAME.tar.xz
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tarfile

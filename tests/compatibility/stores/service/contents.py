@@ -3,8 +3,6 @@
 Nothing here depends on the layout of the package, so every version can be read with it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 

@@ -1,7 +1,5 @@
 """The topics, groups, users and quotas that 81fc9c8 stored are all there, and can still be used."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

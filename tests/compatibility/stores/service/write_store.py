@@ -6,8 +6,6 @@ The archive ``COMMIT.tar.xz`` holds the store, a backup of it, the keys of its u
 ``contents.json``, which is what the release itself read from the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

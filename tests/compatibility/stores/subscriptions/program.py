@@ -4,8 +4,6 @@
 their numbers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

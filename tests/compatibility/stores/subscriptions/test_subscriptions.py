@@ -1,7 +1,5 @@
 """The subscriptions and queues that 27bd2caa stored continue exactly."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -6,8 +6,6 @@ Copy this folder to a checkout of the release, and run
 ``COMMIT.tar.xz`` holds the store, a backup of it, and the messages that each reader has left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -3,8 +3,6 @@
 It runs in the cluster's directory. A disk is a folder there, so its size is only a number.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Builds the images, and starts and ends the rig's own cluster, which ``cluster.sh`` describes."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Worlds in which the assignment of a pchannel holds, and the mutants that must be caught."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

@@ -6,8 +6,6 @@ be lost, arrive late or get no response. Messages to a node may arrive late, rep
 Time is not modelled: at any step, no timeout may be due, or all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import cache

@@ -1,7 +1,5 @@
 """Worlds in which broadcasts are once on each target, and the mutants that must be caught."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial

@@ -5,8 +5,6 @@ stop forever, or continue after another was elected. A request to a log may arri
 time, and more than once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

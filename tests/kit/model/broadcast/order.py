@@ -5,8 +5,6 @@ coordinator continues with the ids that it has. A request may arrive at any late
 once, and its leader may stop at any of its copies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

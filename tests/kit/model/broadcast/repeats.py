@@ -4,8 +4,6 @@
 here. A coordinator may die between taking the key and beginning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

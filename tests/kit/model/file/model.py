@@ -6,8 +6,6 @@ file whose blocks may be in the page cache, in the drive's cache or on the disk.
 blocks: "written 2" means that blocks 0 and 1 are there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -7,8 +7,6 @@ atomically. How each mode fences is left to its own model. Each block holds one 
 acknowledged when it is stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cache

@@ -1,7 +1,5 @@
 """State of the manifest model: one record changed by compare-and-swap, those who change it, and storage."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple

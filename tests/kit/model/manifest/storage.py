@@ -1,7 +1,5 @@
 """Storage in the manifest model, commands that close and open its segments, and what must be there."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tests.kit.model.manifest.state import Cell, Me, World

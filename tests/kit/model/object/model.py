@@ -5,8 +5,6 @@ row of keys, a manifest, and creates that take effect late, twice or never. A wr
 forever simply makes no move while everything else continues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cache
 

@@ -1,7 +1,5 @@
 """What the model of kind ``object`` is made of: the rules under test, how big the world is, its state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple

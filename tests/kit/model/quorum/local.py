@@ -1,7 +1,5 @@
 """Moves of the quorum model that one member takes part in: what arrives at it, its disk, its answers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.kit.model.quorum.manifest import Manifests

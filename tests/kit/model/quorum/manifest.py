@@ -1,7 +1,5 @@
 """The manifest in the quorum model: the real transitions, each carried out once and remembered."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ requester receives it. Only one takeover can own the log, but those that were ov
 running. A block that one replica passes on to another [L57] is one of the writer's late requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cache

@@ -1,7 +1,5 @@
 """Rules of kind ``quorum`` left out: functions that take the place of a real one in ``Rules``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ journal is written and synced from the front, one record at a time (a group that
 the same without what could happen in between).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

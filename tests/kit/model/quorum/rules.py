@@ -4,8 +4,6 @@
 ``replace(RULES, on_fence=something_else)``. ``Setup`` bounds the world: sizes, and which faults occur.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The state of the quorum model as values, and the tables that turn them into small numbers."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tests.kit.model.quorum.node import Node

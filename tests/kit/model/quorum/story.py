@@ -1,7 +1,5 @@
 """The moves of the quorum model in words."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

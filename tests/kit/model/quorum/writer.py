@@ -1,7 +1,5 @@
 """The writer's part of the quorum model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Worlds and mutants of the model of a writer's segments."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

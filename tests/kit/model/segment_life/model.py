@@ -5,8 +5,6 @@ is closed, all in any order with the steps of ``log/rules/segment_life.py``. Wha
 effect begins and when a block is sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Rules of ``log/rules/segment_life.py`` left out: functions that take the place of the real one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.log.rules.segment_life import (

@@ -1,7 +1,5 @@
 """The worlds and mutants of the part "stream-joins"."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -4,8 +4,6 @@ One channel begins with two slices, each in its own object. Rewriting a slice wi
 head is a join of one part. Splits are atomic here, as ``splits/handover.py`` shows them to be.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache

@@ -4,8 +4,6 @@ There is one channel. The owner's records are durable at once, but a lost buffer
 is not sealed, which covers records that were only sequenced. Each object holds one slice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

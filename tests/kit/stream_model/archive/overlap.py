@@ -4,8 +4,6 @@ There is one channel. A round begins, ends its gathering, uploads and is recorde
 Takeovers, checkpoints and deletion are left to ``model.py``, so the log may be trimmed at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from enum import Enum, auto

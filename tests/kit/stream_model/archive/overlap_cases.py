@@ -1,7 +1,5 @@
 """The worlds and mutants of the part "stream-archive-overlap"."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any

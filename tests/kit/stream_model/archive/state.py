@@ -1,7 +1,5 @@
 """The states, worlds and replaceable rules of the archive's model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What the producers of the archive's model write, and what readers should get of it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

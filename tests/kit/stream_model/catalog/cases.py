@@ -1,7 +1,5 @@
 """The worlds and mutants of the part "stream-catalog"."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.kit.model import cases

@@ -4,8 +4,6 @@ No offset may be acknowledged for a topic that had been replaced when its commit
 incarnation of the topic has a number, which stands for the vcids of its partitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Channels come and go meanwhile, the coordinator changes, and replies arrive in any order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

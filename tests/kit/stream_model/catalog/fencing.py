@@ -4,8 +4,6 @@ A replaced coordinator keeps running, and each write of a record may land at any
 is a coordinator that takes no further step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Invariants of the model of producing: of one log (looked at once), and of what clients were told."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tests.kit.stream_model.logs import Logs

@@ -1,7 +1,5 @@
 """Producers: connect, send in order, be cut, send again, believe what they are told."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

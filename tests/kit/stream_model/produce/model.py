@@ -1,7 +1,5 @@
 """Every order of events of owners and producers over one log, in a small world."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

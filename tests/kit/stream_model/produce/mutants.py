@@ -1,7 +1,5 @@
 """Core functions with one rule left out, for the mutants of the model of producing."""
 
-from __future__ import annotations
-
 from msgspec import structs
 from tests.kit.stream_model.produce.rules import Claim, Verdict, judged
 

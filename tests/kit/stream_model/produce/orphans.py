@@ -6,8 +6,6 @@ expired [C8]. Message ``n`` is a draft of its own, and its deadline is the time 
 the drafts that wait may leave as one batch [C901].
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from functools import partial

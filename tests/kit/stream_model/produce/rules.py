@@ -1,7 +1,5 @@
 """The rules that drivers must keep around the core's functions; a mutant replaces one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """What a state of the model of producing holds, and the settings of a world."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

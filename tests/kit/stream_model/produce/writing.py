@@ -1,7 +1,5 @@
 """What owners sequence, with the core's own functions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

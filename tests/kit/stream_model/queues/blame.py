@@ -10,8 +10,6 @@ What must hold:
   never ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The worlds and the mutants of the model of work queues."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from functools import partial
 from itertools import product

@@ -14,8 +14,6 @@ What must hold:
 - From every state, well-behaved workers can finish everything under the current leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import Any

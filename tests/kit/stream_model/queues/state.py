@@ -1,7 +1,5 @@
 """The worlds and states of the model of work queues."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ The clock stands at 0, so that states do not differ by time alone. A step in whi
 looks at the clock once at a later time.
 """
 
-from __future__ import annotations
-
 from tests.kit.stream_model.queues.state import GAP, LATER_MS
 
 from woodpecker.streaming.core.queues.deliveries import Deliveries

@@ -5,8 +5,6 @@ The replica may restart at any moment from a snapshot, which
 has its positions, and forgets everything else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache

@@ -5,8 +5,6 @@ lease may end at any time. Each step acts on a record that was read earlier, how
 coordinator that does it may have been deposed since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache

@@ -1,7 +1,5 @@
 """The worlds and mutants of the part "stream-restores"."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

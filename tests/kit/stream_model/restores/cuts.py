@@ -6,8 +6,6 @@ expire, log ``a`` may get a new leader while the old one still answers, and the 
 replaced while the old one still answers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import permutations

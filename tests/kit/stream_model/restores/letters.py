@@ -3,8 +3,6 @@
 The backup notes the tail of the queue's log, copies the dead-letter channel, and then the queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial, reduce

@@ -3,8 +3,6 @@
 Channels are created in two stores, written, backed up, and restored as further channels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

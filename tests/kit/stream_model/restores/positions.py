@@ -3,8 +3,6 @@
 Any backup may be restored at any time, including one that is older or newer than the last restore.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -6,8 +6,6 @@ Each order may arrive at any later time, also twice. The coordinator may crash b
 steps, and a restore pairs the log with an earlier record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple

@@ -4,8 +4,6 @@ It runs two transactions of two messages each, and commits or aborts them. At an
 is backed up once, and later replaced by that backup. Markers follow a decision at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A producer commits transactions that write to two logs and are coordinated in a 
 reads the tails one at a time. A restored store is judged by what its coordinator would do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A real backup also fails if its copy lacks something [C61]. This one does not ch
 holds alone must keep it complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The worlds and mutants of part "stream-splits"."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial

@@ -4,8 +4,6 @@ Each of three channels has a slice in that object, and a later message that is o
 channel gives up both when it is deleted. Splits are atomic here, as ``handover.py`` shows them to be.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Real folds as values. A state holds a log as its checkpoint, which is cheap to hash."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 

@@ -6,8 +6,6 @@ split. A request may reach any log at any time, and must get either ``MOVED`` or
 log that was never split.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache

@@ -1,7 +1,5 @@
 """The requests for a partition that moves, and how the real rules answer them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, partial
 from typing import NamedTuple

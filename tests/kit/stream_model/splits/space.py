@@ -1,7 +1,5 @@
 """One leader of a family acts on the others' reports, while they split and lose their buffers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Worlds of ticks in which the rules hold, and the mutants that must be caught."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

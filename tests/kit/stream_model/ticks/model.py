@@ -5,8 +5,6 @@ observer keeps one signal or ephemeral that it was shown, by whichever owner, al
 Each owner has a wall clock, and in each term a tick clock, which begins with a lead after a crash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The scheduler's token bucket allows bursts for a share of the time, and fewer on a slow core."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.base.runtime.scheduler import (

@@ -1,7 +1,5 @@
 """A program with many gRPC calls gets their results together, however long its iterations take."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """The scheduler keeps iterations short, and divides their time by kind and then by client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

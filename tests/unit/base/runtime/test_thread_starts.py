@@ -1,7 +1,5 @@
 """While the system refuses threads, work waits or fails cleanly, and afterwards all works again."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

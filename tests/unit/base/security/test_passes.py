@@ -1,7 +1,5 @@
 """Proofs in headers: who knows the key is let in, for his own call and time alone."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

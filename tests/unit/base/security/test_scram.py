@@ -1,7 +1,5 @@
 """SCRAM by the examples of its documents, and what is refused."""
 
-from __future__ import annotations
-
 import hmac
 from base64 import b64encode
 

@@ -1,7 +1,5 @@
 """Random values for any layout of the wire tables."""
 
-from __future__ import annotations
-
 from woodpecker.kafka.wire.generator import Array, Message, Number, Sized
 
 

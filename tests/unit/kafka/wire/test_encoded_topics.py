@@ -1,7 +1,5 @@
 """The topics of a Fetch stay encoded, and mean the same as if they had been decoded at once."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Every message in every version that we take, beside kio, whose classes are made from Kafka's own schemas."""
 
-from __future__ import annotations
-
 import datetime as dt
 import importlib
 import io

@@ -1,7 +1,5 @@
 """Whatever bytes come: a request, or Malformed; never another error, never much memory."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import struct

@@ -1,7 +1,5 @@
 """The server accepts the versions of Kafka's releases, as kafka-python has recorded them."""
 
-from __future__ import annotations
-
 import pytest
 from kafka.protocol.broker_version_data import BROKER_API_VERSIONS
 

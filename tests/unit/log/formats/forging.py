@@ -1,7 +1,5 @@
 """Forged bytes with right checksums: what a buggy writer could leave, for tests of the decoders."""
 
-from __future__ import annotations
-
 import struct
 from zlib import crc32
 

@@ -1,7 +1,5 @@
 """Blocks: what comes out is what went in, in every shape; wrong drafts and wrong bytes are refused."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from array import array

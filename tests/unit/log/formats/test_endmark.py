@@ -1,7 +1,5 @@
 """End marks: one size, below any block's; damaged ones are refused."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

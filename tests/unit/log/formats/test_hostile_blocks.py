@@ -1,7 +1,5 @@
 """Damaged and forged blocks: an error of ours, never a crash, a wrong answer or a large allocation."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Keys: written and read back, sorted as numbers are, nothing else taken for one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

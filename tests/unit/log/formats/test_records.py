@@ -1,7 +1,5 @@
 """Records: readable, checked to the last bit, clear about newer formats, bounded."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import asdict, replace

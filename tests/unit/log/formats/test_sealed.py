@@ -1,7 +1,5 @@
 """Sealed objects: found by seq and time, the same bytes whoever writes them, damage is found."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

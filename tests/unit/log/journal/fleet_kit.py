@@ -3,8 +3,6 @@
 Each node is the real one: journal, keeper, session, a client of its own.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -3,8 +3,6 @@
 Blocks lie in a bucket in memory; what a node would do with them is of no interest here.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field

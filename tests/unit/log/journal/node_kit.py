@@ -1,7 +1,5 @@
 """A node without a network: blocks to hand it, and what it answers."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import dataclass, field

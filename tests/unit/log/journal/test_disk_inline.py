@@ -1,7 +1,5 @@
 """Small writes made in the loop's thread: in order with the others, and failing like the others."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """A node's directory belongs to the node alone."""
 
-from __future__ import annotations
-
 import stat
 
 import pytest

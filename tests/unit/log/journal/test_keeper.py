@@ -1,7 +1,5 @@
 """The keeper of a node in virtual time: sealing in turn, letting go, draining, outages, thousands of logs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Keepers, sessions and directory on real nodes with simulated disks and network, in virtual time."""
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.faulty import Fault
 from tests.unit.log.journal.fleet_kit import Fleet, Load, a_fleet, create, members, payloads, states

@@ -1,7 +1,5 @@
 """The metrics page of a node: every metric has a value; series are bounded."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from prometheus_client import CollectorRegistry, generate_latest

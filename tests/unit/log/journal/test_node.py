@@ -1,7 +1,5 @@
 """What a node answers, request by request."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

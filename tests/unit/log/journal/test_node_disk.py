@@ -1,7 +1,5 @@
 """Starts of a node, and disks that fail, fill up or were exchanged."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """A node writes the block of a lone log at once, and keeps group commit for everything else."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.unit.log.journal.node_kit import Answers, Lab

@@ -1,7 +1,5 @@
 """The small parts of a node, each beside a dumb second version: block index, tail cache, buffers, journal."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import random

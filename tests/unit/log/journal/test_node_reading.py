@@ -1,7 +1,5 @@
 """What a node shows to readers, and when it wakes those that wait."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

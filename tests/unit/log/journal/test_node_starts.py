@@ -1,7 +1,5 @@
 """Starts of a node, again and again."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

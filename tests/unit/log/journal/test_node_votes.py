@@ -1,7 +1,5 @@
 """What a node answers to a fence, also after it was started again."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

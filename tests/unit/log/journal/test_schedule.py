@@ -1,7 +1,5 @@
 """A schedule against a dictionary that is searched."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

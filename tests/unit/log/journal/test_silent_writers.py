@@ -1,7 +1,5 @@
 """Nodes make a silent writer's entries readable and seal them, and a writer that lives goes on."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

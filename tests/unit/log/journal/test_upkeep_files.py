@@ -1,7 +1,5 @@
 """Which journal files are written, kept and deleted, and when."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

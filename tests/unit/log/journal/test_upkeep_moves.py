@@ -1,7 +1,5 @@
 """What lives on in old files is moved together: moving must make room, not work for the next move."""
 
-from __future__ import annotations
-
 import errno
 import random
 

@@ -1,7 +1,5 @@
 """Nodes on a metadata store in memory whose requests can fail, in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The one loop that changes manifests: what it says when the store does not answer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """What the operator of an etcd is told before it is full."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

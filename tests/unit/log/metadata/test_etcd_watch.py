@@ -1,7 +1,5 @@
 """The shared watch stream of etcd, when it breaks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

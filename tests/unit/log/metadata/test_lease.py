@@ -1,7 +1,5 @@
 """Leases on records, in virtual time, with a store that loses answers."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

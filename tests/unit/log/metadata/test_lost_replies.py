@@ -1,7 +1,5 @@
 """No change of a record is reported as "not written" while it may have been written."""
 
-from __future__ import annotations
-
 import pytest
 
 import woodpecker as wp

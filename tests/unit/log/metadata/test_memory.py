@@ -1,7 +1,5 @@
 """Records in memory beyond the suite: sharing between event loops."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

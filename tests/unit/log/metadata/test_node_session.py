@@ -1,7 +1,5 @@
 """Sessions of nodes in virtual time: boot numbers, beats, drains, outages, namesakes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

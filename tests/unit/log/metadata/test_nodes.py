@@ -1,7 +1,5 @@
 """The directory of nodes in virtual time: lazy, patient with an absent store, quick to believe an answer."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Listing records of a bucket costs a request only for those that changed since the last listing."""
 
-from __future__ import annotations
-
 from tests.unit.log.storage.answers_kit import Answer, Request, serving
 
 from woodpecker.base.runtime.runtime import SystemRuntime

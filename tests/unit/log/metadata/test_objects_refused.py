@@ -1,7 +1,5 @@
 """A store that refuses conditions which hold: told as such, and never tried without end."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.base.runtime.runtime import SystemRuntime

@@ -1,7 +1,5 @@
 """Room that is kept for changes of metadata."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

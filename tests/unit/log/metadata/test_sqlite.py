@@ -1,7 +1,5 @@
 """SQLite metadata beyond the suite: processes, locks, rights, damage, reading without writing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Two processes that set up the same database at once: neither takes it for a stranger's."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Writes that stand in the queue of one SQLite store together: one transaction, each its own outcome."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 

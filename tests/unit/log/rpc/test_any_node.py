@@ -1,7 +1,5 @@
 """Asking whichever node answers: which one is asked, when the next one is, and what is said at last."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests under way: one timer for all, numbers never twice."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A server warns when its certificate does not list the address that it advertises."""
 
-from __future__ import annotations
-
 import pytest
 from cryptography import x509
 from tests.kit.servers.certificates import make_certificates

@@ -1,7 +1,5 @@
 """Certificates and keys are read however they were saved, and errors name the file and the cause."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from contextlib import suppress

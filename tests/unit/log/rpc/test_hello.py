@@ -1,7 +1,5 @@
 """The proofs of the hello, worked out by hand."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 

@@ -1,7 +1,5 @@
 """The hello over TCP: who is let in, who is not, and what they are told."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

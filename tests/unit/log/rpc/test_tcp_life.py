@@ -1,7 +1,5 @@
 """Connections over TCP: signs of life, peers that vanish or do not read, bounds on what is taken."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

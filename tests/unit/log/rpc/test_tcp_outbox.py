@@ -1,7 +1,5 @@
 """When frames leave."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """One connection on a real pair of sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

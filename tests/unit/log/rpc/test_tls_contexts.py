@@ -1,7 +1,5 @@
 """Redialling a dead member over TLS must not read certificates on the event loop again and again."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """A client and a node that speak frames by hand, so that they can speak them wrongly."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """The rule that holds a block for the clients that were just answered."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.log.rules.block_delay import DELAY_MS, BlockDelay

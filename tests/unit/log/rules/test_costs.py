@@ -1,7 +1,5 @@
 """The budget of a log: how long a block may wait, and what a month of them costs."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The rule that divides a disk's free space."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.log.rules import disk_space

@@ -1,7 +1,5 @@
 """When a journal's disk counts as stalled."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.log.rules.disk_stalls import DiskProgress, sampled

@@ -1,7 +1,5 @@
 """What people are told that a message survives is the weakest that holds."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.log.rules.durability import promise

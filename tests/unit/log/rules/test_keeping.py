@@ -1,7 +1,5 @@
 """What a node concludes from a manifest about its copies."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Node records and what a watcher makes of them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Options of a log: names, types and bounds are checked, errors help."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.errors import InvalidRequest

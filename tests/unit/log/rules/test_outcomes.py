@@ -1,7 +1,5 @@
 """What a manifest proves about an entry without answer."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

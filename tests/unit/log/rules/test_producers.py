@@ -1,7 +1,5 @@
 """Producer sessions judged: next, repeat, gap, old epoch, unknown, too old; who is forgotten."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.log.rules.producers import Fresh, Rejected, Repeat, admit, evictable

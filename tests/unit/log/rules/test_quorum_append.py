@@ -1,7 +1,5 @@
 """A quorum writer's pipeline: what counts, and what a lost member leaves behind."""
 
-from __future__ import annotations
-
 from woodpecker.log.rules.ids import NO_BLOCK, State
 from woodpecker.log.rules.quorum_append import (
     Acked,

@@ -1,7 +1,5 @@
 """When is the end of a quorum segment decided, and what is it: the rules by themselves."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.log.rules.ids import NO_BLOCK

@@ -1,7 +1,5 @@
 """Which entries go by age and size, when pages are due, and how small that keeps the manifest."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """When a segment is made ready, rolled, and has grown too far; how often a log moves."""
 
-from __future__ import annotations
-
 from itertools import product
 from operator import lt
 

@@ -1,7 +1,5 @@
 """The stamp of one entry, policy by policy."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.errors import InvalidRequest

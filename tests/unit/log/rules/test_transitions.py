@@ -1,7 +1,5 @@
 """Named rules of the manifest, one test each; the sentence tested is in docs/reference/protocol.md."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

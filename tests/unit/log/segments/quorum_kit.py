@@ -3,8 +3,6 @@
 Not the node (``logstore/``): it has no journal, and a test can see and change everything it has.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -1,7 +1,5 @@
 """Writers that do not write for a while let go of descriptors and lock, and take them back safely."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Reader of kind ``file``: finding places, reading ahead, damage, waking in other processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

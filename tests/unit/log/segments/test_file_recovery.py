@@ -1,7 +1,5 @@
 """Take-over of a file: torn tails, damage, living writers, reboots, moved directories, hints."""
 
-from __future__ import annotations
-
 import errno
 import os
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Rules of kind ``file``: order of a write, plan of a take-over, verdicts of a scan, pace."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, replace
 

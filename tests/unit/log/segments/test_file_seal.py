@@ -1,7 +1,5 @@
 """Sealing in place: the file becomes the sealed object by a second name, or not at all."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Writer of kind ``file``: failing, full, slow and hanging disks; where writes happen; resources."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

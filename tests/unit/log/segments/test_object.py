@@ -1,7 +1,5 @@
 """Kind object over a store that fails: the pipeline, the fence walk, tails, and readers of an open segment."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

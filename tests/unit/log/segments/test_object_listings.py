@@ -1,7 +1,5 @@
 """Segments in a bucket whose listings lag, as those of COS do, or always begin at the first key."""
 
-from __future__ import annotations
-
 import pytest
 from tests.kit.conformance.segment_log import TAKER, FakeLog, payloads_of, read
 

@@ -1,7 +1,5 @@
 """Readers of quorum segments: any member will do, and none is believed without looking."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

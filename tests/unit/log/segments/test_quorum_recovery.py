@@ -1,7 +1,5 @@
 """Ending somebody else's quorum segment: who must answer, what is kept, what is made safe."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Quorum writers against small nodes that a test can slow down, cut off, crash and empty."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """SealedSource: ranges of whole blocks, bounded; and every way an object can be wrong."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A small HTTP server on loopback that gives the answers a test asks for, and remembers the requests."""
 
-from __future__ import annotations
-
 import http.server
 import ssl
 import threading

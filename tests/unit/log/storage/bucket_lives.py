@@ -1,7 +1,5 @@
 """The short lives of a log and of a streaming service on a ``VirtualBucket``. Both check their data."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Requests go where the AWS files send them, and an identity that is not followed is refused."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.log.storage.answers_kit import Answer, serving
 

@@ -1,7 +1,5 @@
 """The probes of a bucket's checksums, against a simulated bucket and with planted bugs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What the cloud store makes of answers that services document: by their code, not by the status alone."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """Which writes carry which checksum, and what follows a refusal [C1041]."""
 
-from __future__ import annotations
-
 import os
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Credentials come and go under an open store: in files, from a service that is away for a moment."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What a URL says wins over the environment, or the variable that contradicts it is refused by name."""
 
-from __future__ import annotations
-
 import asyncio
 import http.server
 import os

@@ -1,7 +1,5 @@
 """Alibaba OSS and Tencent COS: where their clients go, with whose keys, and what is refused."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.log.storage.answers_kit import Answer, Request, refusal, serving
 

@@ -1,7 +1,5 @@
 """Time limits, pauses and the window of bucket requests, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 

@@ -4,8 +4,6 @@ The real SDK talks to mocks on loopback. Every address at which it could look fo
 set to one of them, so that it never falls back to the machine's metadata service.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

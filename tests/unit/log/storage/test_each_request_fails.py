@@ -1,7 +1,5 @@
 """Each bucket request of a short life fails in turn. No data is lost, and little time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Requests to an object store are counted by operation and result, their bytes too."""
 
-from __future__ import annotations
-
 from collections import Counter as Tally
 
 import pytest

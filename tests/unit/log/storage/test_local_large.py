@@ -1,7 +1,5 @@
 """Large objects in a directory: direct writes and reads, their fallbacks, and the check of the end."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

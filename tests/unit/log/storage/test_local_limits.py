@@ -1,7 +1,5 @@
 """Calls to a directory end although a system call hangs, and do no harm when it returns."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

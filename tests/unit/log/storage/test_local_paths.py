@@ -1,7 +1,5 @@
 """Where a directory store keeps records of the streaming service, and names with capitals."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

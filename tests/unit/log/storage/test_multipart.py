@@ -1,7 +1,5 @@
 """The real SDK uploads parts to a server that leaves some requests unanswered."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Google Cloud Storage and R2 take one write a second for each name, and refuse others with 429."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

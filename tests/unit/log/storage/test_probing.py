@@ -1,7 +1,5 @@
 """The probe of a store's conditions says what the store cannot do, never that it is away for ever."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.errors import OutcomeUnknown, Unavailable

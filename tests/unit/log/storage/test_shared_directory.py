@@ -1,7 +1,5 @@
 """The rules for a directory that several machines share. ``tests/faults/nfs`` tries them on real NFS."""
 
-from __future__ import annotations
-
 import errno
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The storage class goes to the objects that stay, because colder classes bill at least 30 days."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A bucket read through nodes: whole objects and ranges in parts, and no way to change anything."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.errors import InvalidRequest, NotFound

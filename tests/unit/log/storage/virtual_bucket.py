@@ -4,8 +4,6 @@ The SDK has threads and a clock of its own, so its five request functions are re
 that they raise are those that the real SDK raised for the same HTTP responses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import hashlib

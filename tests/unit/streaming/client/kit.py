@@ -5,8 +5,6 @@ Each step of a node on a stream is a *point*. ``Service.break_at`` is the number
 every point there is, and look whether what is told is true.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Cancelled at any moment: nothing leaks, nothing is written in part, and all goes on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

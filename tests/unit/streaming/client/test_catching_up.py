@@ -1,7 +1,5 @@
 """A following reader waits for a read point, and a resuming one learns of a gap."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import threading

@@ -1,7 +1,5 @@
 """Consumers: whatever breaks and wherever, everything comes once, in order, and memory stays bounded."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The limits in docs/reference/channels.md are the true ones: the limit itself is accepted, and more is refused."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 

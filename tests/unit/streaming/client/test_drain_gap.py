@@ -1,7 +1,5 @@
 """What a drain costs those who produce and consume: on virtual time, so only what is waited for counts."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

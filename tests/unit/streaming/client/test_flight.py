@@ -1,7 +1,5 @@
 """One session's batches, against a node drawn by chance: order, once each, and what is told of the outcome."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

@@ -1,7 +1,5 @@
 """A client follows a channel into the logs that are split off. No parent forwards anything here."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """An ordinary subscription that is used like a shared one says what was forgotten."""
 
-from __future__ import annotations
-
 import pytest
 
 import woodpecker as wp

@@ -1,7 +1,5 @@
 """An option that never worked is refused by its name, and one that did work still does."""
 
-from __future__ import annotations
-
 import math
 from decimal import Decimal
 

@@ -1,7 +1,5 @@
 """Consumers of a channel with many partitions do little work for the idle ones."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.unit.kafka.service_kit import a_service

@@ -1,7 +1,5 @@
 """A message knows the number of its partition, whichever handle it was read through."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 

@@ -1,7 +1,5 @@
 """A producer without a name continues after an outage, and neither reorders nor repeats."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Producers: whatever breaks and wherever, each message is written once, in order, and told truly."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

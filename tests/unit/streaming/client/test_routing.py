@@ -1,7 +1,5 @@
 """Who is asked, and when: the map, back-off, coordinators that are none, calls that are never answered."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

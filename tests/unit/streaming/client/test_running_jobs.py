@@ -1,7 +1,5 @@
 """``run`` and ``stop`` of a shared subscription, on the real service."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import multiprocessing.pool

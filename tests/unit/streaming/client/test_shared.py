@@ -1,7 +1,5 @@
 """Shared subscriptions as a program uses them, on the real service and on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

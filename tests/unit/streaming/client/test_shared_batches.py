@@ -1,7 +1,5 @@
 """A worker that takes batches serves every partition, although some answer later than others."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

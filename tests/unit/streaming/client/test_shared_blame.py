@@ -1,7 +1,5 @@
 """A job is given up for its own failures, and for nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

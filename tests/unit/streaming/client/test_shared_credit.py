@@ -1,7 +1,5 @@
 """A worker that waits for each acknowledgement gets its next job together with the confirmation."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.unit.streaming.client.test_shared import a_channel, worker

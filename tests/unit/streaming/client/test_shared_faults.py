@@ -1,7 +1,5 @@
 """What a worker is told while its leader cannot write."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.unit.streaming.client.test_shared import a_town, drain, fill, worker

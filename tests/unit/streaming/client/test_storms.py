@@ -1,7 +1,5 @@
 """The real client on the real service, while owners wander, streams break and processes are replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import AsyncExitStack, suppress

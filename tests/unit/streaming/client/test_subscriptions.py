@@ -1,7 +1,5 @@
 """Subscriptions: what is acknowledged is never seen again, what is not comes again, one holder at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """What cannot be meant is InvalidRequest at once, before anybody is asked."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The bytes of slices."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st

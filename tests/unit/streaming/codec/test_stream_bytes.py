@@ -1,7 +1,5 @@
 """Stream columns and checkpoints as bytes: torn and flipped anywhere, they are refused or are others."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import example, given, settings

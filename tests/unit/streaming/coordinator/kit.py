@@ -1,7 +1,5 @@
 """A world for coordinators: metadata in memory, a network in memory, nodes that only pretend to have logs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

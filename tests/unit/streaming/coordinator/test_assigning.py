@@ -1,7 +1,5 @@
 """Pchannels come to nodes, and stay with them, whatever befalls nodes, coordinators and the store."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

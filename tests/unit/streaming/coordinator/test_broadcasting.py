@@ -1,7 +1,5 @@
 """Broadcasts: once on each target, whoever begins, dies, repeats or forgets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The catalog in memory agrees with the records, across elections and faults of the store."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

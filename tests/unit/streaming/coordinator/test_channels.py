@@ -1,7 +1,5 @@
 """Channels: made once, deleted for good, finished when half done; many of them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import replace

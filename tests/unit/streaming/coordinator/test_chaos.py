@@ -1,7 +1,5 @@
 """Everything at once, drawn by chance: in the end all is served, once, and nothing was done twice."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

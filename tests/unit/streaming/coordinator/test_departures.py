@@ -1,7 +1,5 @@
 """Members without journals vanish soon. Each safeguard has a mutant that its scenario must find."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Who leads: elections, abdication, two at once, clients sent on."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

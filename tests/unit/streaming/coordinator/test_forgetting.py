@@ -1,7 +1,5 @@
 """Nodes that are gone for long vanish: from the store, and from what is shown."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.streaming.coordinator.kit import World
 from tests.unit.streaming.coordinator.test_assigning import running

@@ -1,7 +1,5 @@
 """By default there is about one shared pchannel for each node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Members on a bucket, where each request costs money: they beat rarely, and are missed soon all the same."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

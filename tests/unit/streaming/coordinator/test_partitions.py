@@ -1,7 +1,5 @@
 """Partitions: made before anybody is told of them, and deleted with their topic."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The coordinator treats the workers of a member as a part of it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

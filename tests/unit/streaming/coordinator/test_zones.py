@@ -1,7 +1,5 @@
 """Logs stay in their zones, and the partitions of a topic are spread over the zones."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

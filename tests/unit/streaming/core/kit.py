@@ -1,7 +1,5 @@
 """A pchannel in memory over the real functions: what an owner would write, and what readers would see."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from msgspec import structs

@@ -1,7 +1,5 @@
 """Logs that an owner may write, drawn by Hypothesis; and a second, dumb way to read them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Who may do what: the table of cases, and rules that hold whatever was granted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Acknowledgements, against sets that are looked at whole."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

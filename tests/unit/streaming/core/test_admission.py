@@ -1,7 +1,5 @@
 """Admission: repeats first, then everything that speaks against a batch."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The archive's tables and admission rules."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import structs
 from tests.unit.streaming.core.kit import Pchannel

@@ -1,7 +1,5 @@
 """The assignment machine where time counts; every order of events is in tests/models."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

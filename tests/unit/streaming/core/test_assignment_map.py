@@ -1,7 +1,5 @@
 """Maps: versions, changes, digests."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, applied

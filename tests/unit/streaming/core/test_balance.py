@@ -1,7 +1,5 @@
 """A log without a leader goes to the lightest node."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.cluster.balance import PchannelLoad, lightest, total
 
 

@@ -1,7 +1,5 @@
 """Idle consumers, new connections and producers' sessions count as the load of their logs."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

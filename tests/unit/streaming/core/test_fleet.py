@@ -1,7 +1,5 @@
 """Who lives: sessions, words, questions, mass loss."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.streaming.core.cluster import fleet

@@ -1,7 +1,5 @@
 """The sessions that a split log and its children grant to one producer."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """The stored members of groups that use Kafka's consumer protocol."""
 
-from __future__ import annotations
-
 from functools import reduce
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The rules of joins, on made-up slices of real sizes, and the combining of blocks."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

@@ -1,7 +1,5 @@
 """The table of Kafka producers' sessions, and the rules that bound it."""
 
-from __future__ import annotations
-
 import gc
 import random
 import sys

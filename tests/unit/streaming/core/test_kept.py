@@ -1,7 +1,5 @@
 """How many bytes a channel keeps, beside a sum over everything."""
 
-from __future__ import annotations
-
 from itertools import accumulate, pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Attachments, control records and what is said of transactions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.unit.streaming.core.kit import Pchannel

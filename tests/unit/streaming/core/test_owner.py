@@ -1,7 +1,5 @@
 """The life of a pchannel on a node, step by step; and whatever the order of events, some things hold."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Keys go where Kafka's clients send them."""
 
-from __future__ import annotations
-
 import random
 
 from aiokafka.partitioner import DefaultPartitioner, murmur2

@@ -1,7 +1,5 @@
 """The positions of a batch are made without their constructor, and must not differ from others."""
 
-from __future__ import annotations
-
 import dataclasses
 import pickle
 

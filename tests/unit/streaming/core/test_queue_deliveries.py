@@ -1,7 +1,5 @@
 """The rules of delivery, together with the row that their records build."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

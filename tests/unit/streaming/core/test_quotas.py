@@ -1,7 +1,5 @@
 """What quotas say."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.streaming.core.access.grants import FEW_QUOTAS, Quota, Rules, quotas_of

@@ -1,7 +1,5 @@
 """Plans that even out the partitions."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

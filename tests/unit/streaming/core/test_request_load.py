@@ -1,7 +1,5 @@
 """Plans count requests, and the groups and transactional ids that stay in a log."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """However clients come and go, their shares add up to no more than the rate."""
 
-from __future__ import annotations
-
 import math
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The rule that judges a member sick."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from itertools import permutations

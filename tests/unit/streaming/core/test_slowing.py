@@ -1,7 +1,5 @@
 """The rule that slows producers, on a log that is only a few numbers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Timers of transactions, filters, rates, retention, cursor records."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.archive.retention import kept_from, trim_point
 from woodpecker.streaming.core.read.filters import Common, passing
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord

@@ -1,7 +1,5 @@
 """The limits of a transaction's spare participants."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from woodpecker.streaming.core.refusals import Refusal

@@ -1,7 +1,5 @@
 """The pure parts of a split: finding a holder, changing the layout, and cutting a fold."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 
 import pytest

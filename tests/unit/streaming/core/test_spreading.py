@@ -1,7 +1,5 @@
 """When the coordinator rebalances by itself, and how many logs that leaves."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

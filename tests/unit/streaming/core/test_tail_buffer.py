@@ -1,7 +1,5 @@
 """The tail buffer, against a list that keeps everything."""
 
-from __future__ import annotations
-
 import weakref
 from itertools import takewhile
 

@@ -1,7 +1,5 @@
 """Ticks: clocks that step, limits, signals."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

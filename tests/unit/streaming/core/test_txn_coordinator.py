@@ -1,7 +1,5 @@
 """What the coordinator of a transactional id answers in each state, and what the id then holds."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

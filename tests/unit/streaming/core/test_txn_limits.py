@@ -1,7 +1,5 @@
 """The bounds on the tables and records of Kafka's transactions."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.core.batch_meta import Create, Records, TableLimits, Term, TxnRecords
 from woodpecker.streaming.core.fold import Fold

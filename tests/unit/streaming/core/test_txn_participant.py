@@ -1,7 +1,5 @@
 """Which writes a partition or a group accepts for a transaction, and which markers it writes."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.streaming.core.test_txn_limits import BATCH, a_fold, register, write
 

@@ -1,7 +1,5 @@
 """How the transactions of native producers end, and when their leader gives them up."""
 
-from __future__ import annotations
-
 from dataclasses import astuple
 
 import pytest

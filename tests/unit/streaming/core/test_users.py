@@ -1,7 +1,5 @@
 """Changes of who may do what."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.base.security.passes import key_text

@@ -1,7 +1,5 @@
 """Members follow who may do what."""
 
-from __future__ import annotations
-
 from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.metadata.access import FOLLOW_MS, AccessRecords

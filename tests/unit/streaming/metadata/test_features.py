@@ -1,7 +1,5 @@
 """The feature level: new stores begin at the newest, older ones stay until somebody raises it."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords

@@ -1,7 +1,5 @@
 """A member raises an older store at its start, unless an older member still runs [C1100]."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace

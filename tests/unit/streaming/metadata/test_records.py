@@ -1,7 +1,5 @@
 """Records of the service: their bytes, and the loop that changes them when answers are lost."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from pathlib import Path

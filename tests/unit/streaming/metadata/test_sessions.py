@@ -1,7 +1,5 @@
 """Sessions of nodes: beats, drains, namesakes, outages."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.kit.faulty import Fault, Faults, FaultyMetadata

@@ -1,7 +1,5 @@
 """Damages a leader's archive, watches its requests and records, and gives it a small disk."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.simulation.small_disk import Disk

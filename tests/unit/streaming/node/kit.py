@@ -1,7 +1,5 @@
 """Streaming nodes over stores in memory, with faults to order, and bare clients that speak frames; on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext

@@ -1,7 +1,5 @@
 """Workers that use a real leader's queues directly, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

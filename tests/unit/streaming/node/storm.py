@@ -1,7 +1,5 @@
 """Small clients that never give up: producers send again what is unanswered, consumers resume where they were."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import dataclass, field

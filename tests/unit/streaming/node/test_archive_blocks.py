@@ -1,7 +1,5 @@
 """Slices are read part by part, and a damaged block costs only its own messages [C576]."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.errors import Corrupt

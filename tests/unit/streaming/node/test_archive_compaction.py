@@ -1,7 +1,5 @@
 """Compaction by a real leader, as Kafka's and native consumers see it, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Rounds copy each delivered message once and in order, from memory or from a damaged log."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import aclosing

@@ -4,8 +4,6 @@ All sizes and rates are a fraction of the real ones, but an object of the archiv
 upload as a real one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextlib import asynccontextmanager

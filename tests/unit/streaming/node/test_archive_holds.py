@@ -1,7 +1,5 @@
 """Subscriptions hold their messages against retention, and holding them costs no requests."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The archive holds only what Kafka's transactions have committed."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.unit.kafka.isolation_kit import Transactions

@@ -1,7 +1,5 @@
 """Joins and purges of a real leader, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

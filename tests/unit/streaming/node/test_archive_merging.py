@@ -1,7 +1,5 @@
 """Merges, joins and moves keep every message, whatever fails or changes while they run."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

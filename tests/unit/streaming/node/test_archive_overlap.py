@@ -1,7 +1,5 @@
 """What may happen to a real leader while several of its rounds are in flight, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

@@ -1,7 +1,5 @@
 """How much of the event loop's time the archive takes. Sleeping stands for work on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

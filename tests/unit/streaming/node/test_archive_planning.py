@@ -1,7 +1,5 @@
 """Which merges, joins and moves a leader plans, on made-up slices of real sizes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import asynccontextmanager

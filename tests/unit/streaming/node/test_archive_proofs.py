@@ -1,7 +1,5 @@
 """What proves an archive object in place of a read-back, and what happens to its buffer."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """A purge removes exactly the trimmed messages of a slice, and only once that is due [C563]."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

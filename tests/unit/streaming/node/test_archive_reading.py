@@ -1,7 +1,5 @@
 """Kafka and native consumers read slices as they read the log, however far that was trimmed."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

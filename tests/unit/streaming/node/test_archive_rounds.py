@@ -1,7 +1,5 @@
 """Rounds, starts and merges of a real leader, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from itertools import pairwise

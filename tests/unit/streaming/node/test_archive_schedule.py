@@ -1,7 +1,5 @@
 """When a leader copies, expires and compacts, and how it goes on after a failure."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """How a leader reads, writes and records the objects of its archive, and remembers damage."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from itertools import combinations

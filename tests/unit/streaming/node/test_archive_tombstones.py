@@ -1,7 +1,5 @@
 """What a compaction keeps, when its tombstones go, and how it divides its records."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import compress
 

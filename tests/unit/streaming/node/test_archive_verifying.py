@@ -1,7 +1,5 @@
 """Verifying passes every sound archive, and names whatever is damaged or listed wrongly."""
 
-from __future__ import annotations
-
 import re
 from contextlib import asynccontextmanager
 

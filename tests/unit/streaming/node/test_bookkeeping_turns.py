@@ -1,7 +1,5 @@
 """The records of coordinators share a turn, and no reply precedes its write."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

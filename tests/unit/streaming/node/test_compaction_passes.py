@@ -1,7 +1,5 @@
 """The marks [C570] and the pieces of a compaction, compared with a naive compaction."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Consume streams: catch-up and tail, places to begin and end, filters, credit, signals, ephemerals."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A partition's messages are counted by its offsets, without reading them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A node that dies, loses its stream or is released at any step of its work: the next owner finds all that was told."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine

@@ -3,8 +3,6 @@
 The work is counted in lines of the product.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tracemalloc

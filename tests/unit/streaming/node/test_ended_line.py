@@ -1,7 +1,5 @@
 """What a line that has ended still says of time and place: nothing that a batch without outcome could contradict."""
 
-from __future__ import annotations
-
 from tests.unit.streaming.node.test_line import Story
 
 from woodpecker.errors import OutcomeUnknown

@@ -1,7 +1,5 @@
 """A real leader rewrites slices only when something needs it."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

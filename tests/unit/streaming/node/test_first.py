@@ -1,7 +1,5 @@
 """The way of a message: produced, acknowledged, consumed at the tail and from the log."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from tests.unit.streaming.node.kit import consume, one_node, produce

@@ -1,7 +1,5 @@
 """Trimming behind the archive and deleting its objects, also when the buffer disk is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

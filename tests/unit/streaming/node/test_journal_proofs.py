@@ -1,7 +1,5 @@
 """In mode quorum, the journals prove a read point, and never one of a replaced leader [C820]."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

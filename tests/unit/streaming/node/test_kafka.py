@@ -1,7 +1,5 @@
 """Channels as Kafka's clients see them: dense offsets, both ways between their producers and ours."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 

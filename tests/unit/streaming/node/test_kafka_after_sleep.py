@@ -1,7 +1,5 @@
 """Kafka's producers do not retry a refused timestamp, so a right one is accepted before ticks catch up."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 from tests.unit.streaming.node.test_kafka import new_batch, one_partition

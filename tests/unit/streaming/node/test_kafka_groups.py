@@ -1,7 +1,5 @@
 """Consumer groups in their home: durable before they are answered, taken up by the next owner."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What outlives an owner: checkpoints, cursors, trims."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from typing import Any

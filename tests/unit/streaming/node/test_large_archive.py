@@ -1,7 +1,5 @@
 """No step of a leader, and no request for a checkpoint, grows with the archive."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -1,7 +1,5 @@
 """Large native requests neither stop their log, nor take memory for each of their readers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

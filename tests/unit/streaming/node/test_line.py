@@ -1,7 +1,5 @@
 """The line over a writer that can be told what becomes of its batches."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The budget keeps each of its promises, and breaks one as soon as a rule is changed."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import textwrap

@@ -1,7 +1,5 @@
 """What a node shows: counters that add up, gauges that go back to zero."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter as Tally
 

@@ -1,7 +1,5 @@
 """Frames that skip a stream's outbox never overtake those that wait in it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

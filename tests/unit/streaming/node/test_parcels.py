@@ -1,7 +1,5 @@
 """A parcel is cut behind the last message that the consumer's credit pays for."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.outgoing_batches import OutgoingBatch, cost_of
 

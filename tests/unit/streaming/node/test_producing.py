@@ -1,7 +1,5 @@
 """Produce streams: order, repeats, gaps, producers by name and without, limits, the end of a stream."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

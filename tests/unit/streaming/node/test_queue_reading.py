@@ -1,7 +1,5 @@
 """What queues read: every kind of message, from the tail buffer, the log and the archive."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

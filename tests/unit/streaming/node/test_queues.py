@@ -1,7 +1,5 @@
 """Work queues on a real leader: workers, the log, and changes of leader."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

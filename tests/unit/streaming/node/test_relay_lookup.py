@@ -1,7 +1,5 @@
 """A node that relays the map finds a new coordinator, however the old one fails."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

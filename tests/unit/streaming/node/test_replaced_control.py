@@ -1,7 +1,5 @@
 """A control record ordered from an owner that was replaced is to be ordered again, at the new one."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.streaming.node.kit import LOG, P, one_node, produce, until
 

@@ -1,7 +1,5 @@
 """Background work, producers' frames and queues wait for their memory, and return it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from unittest.mock import patch

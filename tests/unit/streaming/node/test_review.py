@@ -1,7 +1,5 @@
 """What a careless or hostile client sends must hurt nobody else."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Native consumers share a small budget of memory, and lose nothing when they must give it up."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import create_autospec
 

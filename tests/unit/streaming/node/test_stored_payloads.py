@@ -1,7 +1,5 @@
 """A server passes archived payloads on as they are stored, once their block's checksum is right."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Owners that wander, crash and meet stores at their worst: nothing acknowledged is lost, repeated or torn."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

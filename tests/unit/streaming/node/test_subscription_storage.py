@@ -1,7 +1,5 @@
 """Subscriptions are rows of the fold. Those that older releases stored as cursors are migrated."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Owners come and go: take-over by a newer term, release, writers that end, restarts."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

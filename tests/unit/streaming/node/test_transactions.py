@@ -1,7 +1,5 @@
 """Transactions through a node: whole or not at all, one verdict, timers, owners that change in the middle."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

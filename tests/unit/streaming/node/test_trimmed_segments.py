@@ -1,7 +1,5 @@
 """Trimmed messages leave a log with one channel, which is otherwise not archived."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """A member finds the leader that a request about a transaction is for, whatever has moved."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A checkpoint that cannot be read is no checkpoint: it is not the older one that a trim relies on."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.unit.streaming.node.kit import Cluster, one_node, produce

@@ -1,7 +1,5 @@
 """A leader stores its verdicts on conditions, and gives none that it may not know [C1236, C1237]."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

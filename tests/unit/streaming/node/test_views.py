@@ -1,7 +1,5 @@
 """Whatever way messages come, through the buffer, the log or both, with whatever credit: the view is the same."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

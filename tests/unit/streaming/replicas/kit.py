@@ -1,7 +1,5 @@
 """A bank whose accounts are spread over a channel's partitions, and a service to run it on."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

@@ -1,7 +1,5 @@
 """Stores snapshots as the replicas of 0.6.0 did. The state is that of ``kit.Rows``."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

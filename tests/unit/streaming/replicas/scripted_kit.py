@@ -3,8 +3,6 @@
 A real service cannot be made to give two partitions the same tick, or to deliver in a chosen order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Nodes that send the requests about replicas by hand, to a cluster on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

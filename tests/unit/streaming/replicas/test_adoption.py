@@ -1,7 +1,5 @@
 """The snapshots that 0.6.0 stored become those of the service [C1150 to C1153]."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

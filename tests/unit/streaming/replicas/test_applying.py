@@ -1,7 +1,5 @@
 """``Channel.replica`` applies whole lists in a safe order, and lets its callers wait [C853-C855]."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Writers move money within and between shards among faults, and every query finds the whole sum."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Bookmarks: their stored form, those that a replica gives out, and what ``wait_for`` accepts."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import random

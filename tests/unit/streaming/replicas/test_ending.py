@@ -1,7 +1,5 @@
 """Where a reader with an end stops [C1181]."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.streaming.replicas.scripted_kit import Channel
 

@@ -1,7 +1,5 @@
 """Replicas that trims or compaction overtake, while they run or after they were abandoned."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

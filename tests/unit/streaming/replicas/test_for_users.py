@@ -1,7 +1,5 @@
 """What users need to test their ``apply``, and to understand why a replica has ended."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.streaming.replicas.kit import Rows, database, send, with_snapshots, write_round
 

@@ -1,7 +1,5 @@
 """What a partition keeps for a replica, and the leader's verdict on a position [C1140 to C1143]."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

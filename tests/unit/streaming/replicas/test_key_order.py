@@ -1,7 +1,5 @@
 """All replicas apply the writes of a key in one order, however it has moved [C855, C881-C883]."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Ordinary mistakes in a replica's arguments lose neither history nor state."""
 
-from __future__ import annotations
-
 import pytest
 from tests.unit.streaming.replicas.kit import (
     Rows,

@@ -1,7 +1,5 @@
 """Several nodes of one name: who saves and when, what a loader holds, and what each reports."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

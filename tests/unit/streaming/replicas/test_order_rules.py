@@ -1,7 +1,5 @@
 """The rules by which a replica orders its partitions, case by case [C853-C855]."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The parts of snapshots on their way through members: names, failures, quotas and full disks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The reader of a replica under exact ticks and orders of arrival [C853-C855, C881]."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,7 +1,5 @@
 """The limits of a replica's record, and the rules that the model's few snapshots do not reach."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """A restore uses seqs again, so whoever is ahead of it must not take its place for progress [C880]."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

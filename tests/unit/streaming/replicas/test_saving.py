@@ -1,7 +1,5 @@
 """When the replica of a channel saves, what it refuses to save, and which snapshots fit."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import astuple
 

@@ -1,7 +1,5 @@
 """The coordinator grants leases, lists snapshots, and releases what they replace."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The snapshots of ``Channel.replica`` through races, trims, damage and copies [C850-C852]."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tracemalloc

@@ -1,7 +1,5 @@
 """From which state a replica starts: its own, a snapshot's, another name's, or one of the past."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

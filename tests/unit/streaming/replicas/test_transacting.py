@@ -1,7 +1,5 @@
 """``transact`` runs a function on the state, and writes its result if that state still holds."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager

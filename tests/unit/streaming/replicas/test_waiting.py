@@ -1,7 +1,5 @@
 """How the replica of a channel opens, waits, loads again and ends."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

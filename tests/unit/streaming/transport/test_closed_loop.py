@@ -1,7 +1,5 @@
 """gRPC lets any event loop of the process pass on the results that are meant for the others."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

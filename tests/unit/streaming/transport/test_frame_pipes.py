@@ -1,7 +1,5 @@
 """A stream passes enough frames in each iteration for a consumer to keep up in a busy process."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

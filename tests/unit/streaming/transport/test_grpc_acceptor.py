@@ -1,7 +1,5 @@
 """A busy server accepts a crowd's calls together, and stops while more of them arrive."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """Who may come in over gRPC, and how others find out what is served."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What a frame may cost whoever takes it apart: values are counted before."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from typing import Any

@@ -1,7 +1,5 @@
 """Calls and streams to somebody who accepts connections and says nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

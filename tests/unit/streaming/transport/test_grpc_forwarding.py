@@ -1,7 +1,5 @@
 """A forwarded call has the identity of its first caller, if a member forwards it."""
 
-from __future__ import annotations
-
 import pytest
 
 import woodpecker as wp

@@ -1,7 +1,5 @@
 """Frames as messages of the wire, beyond what the suite of transports shows."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from importlib import resources

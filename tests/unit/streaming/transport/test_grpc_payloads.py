@@ -1,7 +1,5 @@
 """Frames with payloads are joined by hand: protobuf must read, and write, the same."""
 
-from __future__ import annotations
-
 from itertools import combinations_with_replacement
 
 import pytest

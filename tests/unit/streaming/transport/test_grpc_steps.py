@@ -1,7 +1,5 @@
 """Frames that are encoded and decoded in steps mean the same as those that are handled at once."""
 
-from __future__ import annotations
-
 from tests.unit.streaming.node.test_dense_native import columns
 
 from woodpecker.streaming import frames

@@ -1,7 +1,5 @@
 """Native clients log in with OAuth tokens, and their streams last as long as they renew them."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import asynccontextmanager

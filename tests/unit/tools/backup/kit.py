@@ -1,7 +1,5 @@
 """Backups of a whole service on virtual time, and a client that outlives its service."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import asynccontextmanager, contextmanager

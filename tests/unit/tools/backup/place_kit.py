@@ -1,7 +1,5 @@
 """A store and a place in memory, whose requests a test can count, stop and interleave."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import asynccontextmanager

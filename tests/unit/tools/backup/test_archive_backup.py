@@ -1,7 +1,5 @@
 """Backups of a log with an archive contain every slice, and the restored store frees space on its own."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A store that was copied file by file names the original's brokers. Commands and pages leave them alone."""
 
-from __future__ import annotations
-
 from tests.unit.streaming.node.kit import Cluster
 from tests.unit.streaming.test_wrong_clocks import service
 

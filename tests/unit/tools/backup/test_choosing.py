@@ -1,7 +1,5 @@
 """A single log comes from the backup that the user most likely means, and other candidates are named."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

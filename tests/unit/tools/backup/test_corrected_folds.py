@@ -3,8 +3,6 @@
 Each log here is empty, and has a checkpoint with the state that a badly timed copy would leave.
 """
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from dataclasses import replace
 

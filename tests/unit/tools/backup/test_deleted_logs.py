@@ -1,7 +1,5 @@
 """The data of a deleted log stays until a running backup has copied it [L33]."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

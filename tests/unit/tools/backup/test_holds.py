@@ -1,7 +1,5 @@
 """Holds: shared, renewed, expiring, and invisible to those who list cursors."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Backups, restores and ``doctor`` end with an error if their directory hangs."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

@@ -1,7 +1,5 @@
 """Large slices are read, checked and copied in parts. All sizes are scaled down."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import asynccontextmanager, nullcontext

@@ -1,7 +1,5 @@
 """A backup of a busy service can be restored, and nobody skips a message afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import asynccontextmanager

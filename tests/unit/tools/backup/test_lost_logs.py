@@ -1,7 +1,5 @@
 """A whole restore replaces what its backup lacks, says so, and leaves no trace of the original."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The log of a restored topic gets a free name [C245], and an archive that was read back [C52]."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Single channels and logs come back from a backup into a running service [C245] to [C248]."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, suppress
 

@@ -1,7 +1,5 @@
 """A backup or a pruning is killed or paused at each of its requests, while others go on [C240 to C242]."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import suppress

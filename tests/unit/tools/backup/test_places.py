@@ -1,7 +1,5 @@
 """Backups in a place share what has not changed, and each restores to its own moment."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

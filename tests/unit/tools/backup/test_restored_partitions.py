@@ -1,7 +1,5 @@
 """A single topic comes back from any state of its logs: old, split, or amid transactions [C248]."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace

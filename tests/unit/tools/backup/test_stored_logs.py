@@ -1,7 +1,5 @@
 """Any range of a log is read where its backup lies, and what is missing there is reported."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from itertools import combinations

@@ -1,7 +1,5 @@
 """A restore needs a backup's name only if the newest one may be the wrong one."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A restore calls something "already there" only after a comparison, and says what is at stake."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

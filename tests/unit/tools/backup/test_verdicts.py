@@ -1,7 +1,5 @@
 """A backup has a verdict, only a good one replaces a good one, and damage spares the rest."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

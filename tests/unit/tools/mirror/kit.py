@@ -1,7 +1,5 @@
 """A mirror between two services on virtual time, whose Kafka connections need no socket."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -6,8 +6,6 @@ itself is the reference. Run ``python -m tests.unit.tools.mirror.moves FIRST COU
 
 # ruff: noqa: T201  this is also a command
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

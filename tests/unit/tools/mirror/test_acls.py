@@ -1,7 +1,5 @@
 """Which ACLs a mirror copies, and what it finds before a promotion."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Each setting of a client's properties file is applied or refused by name."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

@@ -1,7 +1,5 @@
 """The copier and promotion, between two services on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What a copier does about one topic, group or ACL that fails, and that the others continue."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Random moves in waves, which ``moves.py`` describes."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Sources that answer differently from a Kafka at rest: one that starts, and Redpanda."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

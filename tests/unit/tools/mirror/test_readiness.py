@@ -1,7 +1,5 @@
 """The check that decides whether topics are ready, each of its findings, and their remedies."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Going back to the source, between two services on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

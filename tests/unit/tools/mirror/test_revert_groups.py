@@ -1,7 +1,5 @@
 """What a revert does to groups that skipped messages or share an id, and what is shown afterwards."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace

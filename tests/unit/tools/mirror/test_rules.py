@@ -1,7 +1,5 @@
 """The mirror's decisions about what only a real Kafka sends."""
 
-from __future__ import annotations
-
 import pytest
 
 from woodpecker.errors import InvalidRequest

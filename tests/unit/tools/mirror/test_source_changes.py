@@ -1,7 +1,5 @@
 """A mirror whose source removes tombstones, loses messages or changes its leaders."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, nullcontext
 

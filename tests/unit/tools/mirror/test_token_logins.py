@@ -1,7 +1,5 @@
 """Logins with OAUTHBEARER and with MSK's IAM, at a broker that knows little besides SASL."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Trouble stays with its topic, is confirmed before it stops one, and ends when its cause does."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

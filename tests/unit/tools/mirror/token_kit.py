@@ -1,7 +1,5 @@
 """A token endpoint on loopback, and the properties with which clients reach it."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """A trimmed channel whose replica has snapshots with real parts, in a store that has a place."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import asynccontextmanager

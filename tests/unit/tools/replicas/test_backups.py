@@ -1,7 +1,5 @@
 """A backup has the snapshots that fit its cut, and a restore brings them back [C852] [C1201]."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """Logs show the snapshots of channels, and do not let a user destroy them by mistake [C1073] [C1200]."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

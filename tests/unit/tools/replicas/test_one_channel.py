@@ -1,7 +1,5 @@
 """A channel that is restored alone gets its own copies of its snapshots [C1203]."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Old or lost metadata decides nothing about snapshots, and a repair lists them again [C1202]."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshots in the form of 0.6.0 are backed up, restored and repaired before they are adopted."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
 

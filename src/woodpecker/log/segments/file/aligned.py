@@ -1,7 +1,5 @@
 """Aligned buffers for ``file`` segments: a pool for packing blocks, and a window for reading."""
 
-from __future__ import annotations
-
 from collections import deque
 from mmap import mmap
 

@@ -5,8 +5,6 @@ event loop. Overwriting zeros is twice as fast as writing to space that is only 
 each write costs a commit of the file system's journal.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -10,8 +10,6 @@ The token (of the writer that opened the segment) is part of the name because tw
 prepare the same segment number. The slower one must never open or replace the other's file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from pathlib import Path

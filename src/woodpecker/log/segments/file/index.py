@@ -4,8 +4,6 @@ Writers and readers in this process record positions as they pass them, so a sea
 one stride of headers. Only positions after blocks that were verified or written here are recorded.
 """
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_left
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Reads a local ``file`` segment: an OPEN one as far as it is published, a CLOSED one to its end E."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable

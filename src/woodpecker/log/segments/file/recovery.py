@@ -12,8 +12,6 @@ past the end E, or write the same bytes again. Sealing in place changes the file
 file's lock.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import field
 from pathlib import Path

@@ -5,8 +5,6 @@ also have only one link, because a file that was linked is a sealed object and m
 again.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -10,8 +10,6 @@ tear. They are valid only during one boot, and mean nothing under another boot i
 creates a side file, because the writer would keep checking the old one.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from mmap import ACCESS_READ, mmap

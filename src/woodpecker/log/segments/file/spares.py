@@ -7,8 +7,6 @@ A writer that closes its file gives it the extended attribute ``user.woodpecker.
 payload imitates a block. Only such files are kept.
 """
 
-from __future__ import annotations
-
 import shutil
 import threading
 from collections.abc import Callable

@@ -5,8 +5,6 @@ A block is acknowledged once it is synced to that disk.
 of the side file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Wakes the readers of a file that another process writes, with inotify or else by polling."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

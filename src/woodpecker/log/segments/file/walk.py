@@ -4,8 +4,6 @@ This runs in threads. Everything below ``Bound`` was acknowledged, so anything t
 expected block is damage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from woodpecker.base.lazy_dataclasses import dataclass

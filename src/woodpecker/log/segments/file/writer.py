@@ -1,7 +1,5 @@
 """The event loop's side of writing a ``file`` segment. ``append.py`` does the blocking I/O."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections import OrderedDict, deque

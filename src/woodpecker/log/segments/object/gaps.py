@@ -1,7 +1,5 @@
 """Recognizes that the store has lost acknowledged blocks of an open segment."""
 
-from __future__ import annotations
-
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.log.formats import endmark, keys
 from woodpecker.log.formats.block import HEADER_BYTES, parse_header

@@ -1,7 +1,5 @@
 """Sends the PUTs of one log, and learns from them how wide the window is and when to hedge."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

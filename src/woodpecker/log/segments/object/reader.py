@@ -4,8 +4,6 @@ An end mark or a missing block proves nothing by itself. Reading stops there, an
 the manifest. In the writer's own process, the newest blocks come from memory (``tail.py``).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable

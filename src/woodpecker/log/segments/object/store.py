@@ -4,8 +4,6 @@ The rules are in ``log/rules/object_append.py`` (a writer's pipeline) and ``log/
 somebody else's segment); this driver only carries out their effects against an object store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path

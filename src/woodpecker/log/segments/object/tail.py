@@ -4,8 +4,6 @@ A writer publishes each acknowledged block; the newest are kept, bounded in byte
 together. Readers of the same process wait on the tail instead of polling.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 

@@ -1,7 +1,5 @@
 """The writer of ``object`` segments. It carries out the effects of ``log/rules/object_append.py``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any

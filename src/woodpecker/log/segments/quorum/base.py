@@ -1,7 +1,5 @@
 """What kind ``quorum`` needs to know of the cluster: which nodes there are, and where to find them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol

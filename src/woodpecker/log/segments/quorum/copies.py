@@ -1,7 +1,5 @@
 """Sends requests to the replicas of one segment, and verifies the blocks that they return."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError

@@ -4,8 +4,6 @@ Writers ``join`` a replica, which keeps its link up and notifies them when it co
 Other callers use ``ask``, which fails quickly if the node is unreachable.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Protocol

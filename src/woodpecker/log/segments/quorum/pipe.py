@@ -1,7 +1,5 @@
 """Replication of one segment to one replica. ``log/rules/quorum_append.py`` interprets the responses."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Protocol

@@ -5,8 +5,6 @@ ones, the reader continues at the same position with another. Nothing past the L
 returned. A missing block says nothing about the segment's end, which comes only from the manifest.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@
 sends the requests and copies blocks. Any client may repeat any step, even concurrently.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

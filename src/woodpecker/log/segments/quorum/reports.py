@@ -3,8 +3,6 @@
 The questions are those of a listing, which nodes of older versions answer too.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

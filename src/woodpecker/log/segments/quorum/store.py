@@ -4,8 +4,6 @@ The rules are in ``core``: ``quorum_append`` (a writer's pipeline), ``quorum_rec
 else's segment), ``segment_copy`` (what a node does). Here they are carried out from the client's side.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

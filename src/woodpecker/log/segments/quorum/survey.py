@@ -1,7 +1,5 @@
 """Asks all LogStore nodes what they hold, because an old manifest does not name the right ones."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress

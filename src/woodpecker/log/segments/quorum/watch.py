@@ -1,7 +1,5 @@
 """Monitoring of all quorum writers of one client, with timers that thousands of them share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from collections.abc import Set as AbstractSet

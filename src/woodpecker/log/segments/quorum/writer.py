@@ -1,7 +1,5 @@
 """The writer of ``quorum`` segments. It carries out the effects of ``log/rules/quorum_append.py``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

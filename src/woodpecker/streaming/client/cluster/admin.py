@@ -1,7 +1,5 @@
 """The client for operators, which sends the requests that users of channels do not need."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.base.runtime.runtime import Runtime

@@ -1,7 +1,5 @@
 """The client that a copier uses to create, fill and promote mirrored topics."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Has the coordinator rebalance the cluster, and waits for the result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.errors import OutcomeUnknown

@@ -1,7 +1,5 @@
 """Unary requests, to a pchannel's owner or to the coordinator, until they are answered or time is up."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Refusals as users meet them: ``woodpecker.errors``, by what is known of the outcome."""
 
-from __future__ import annotations
-
 import re
 
 from woodpecker.errors import (

@@ -1,7 +1,5 @@
 """Keeping one stream open to whoever owns a pchannel."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

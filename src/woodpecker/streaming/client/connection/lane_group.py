@@ -1,7 +1,5 @@
 """Keeps each producer, consumer and worker in the lane of the log that holds its partition."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Protocol, Self

@@ -1,7 +1,5 @@
 """The streams that one client keeps to the leaders of pchannels."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from woodpecker.errors import Closed

@@ -1,7 +1,5 @@
 """Follows the routing map to find the pchannels that are between two leaders."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable

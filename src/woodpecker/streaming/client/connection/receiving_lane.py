@@ -1,7 +1,5 @@
 """The lifecycle that the client's Consume and Work streams share."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from typing import Self

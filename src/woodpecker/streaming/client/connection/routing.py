@@ -4,8 +4,6 @@ Any of the addresses may answer ``Discover``: nodes relay it, stand-by coordinat
 nobody answers the last map goes on being used. What decides is the owner itself; the map only routes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

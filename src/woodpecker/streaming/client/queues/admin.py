@@ -1,7 +1,5 @@
 """The methods of a channel that only shared subscriptions have."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

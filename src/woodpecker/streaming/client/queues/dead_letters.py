@@ -1,7 +1,5 @@
 """The client through which a node writes dead letters to channels on any member."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial

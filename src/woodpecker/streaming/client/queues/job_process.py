@@ -5,8 +5,6 @@ function with None once it has loaded it. It answers each message twice: with No
 begins, and with None or a ``Report`` when it has ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import multiprocessing

@@ -1,7 +1,5 @@
 """Calls the function of a job, and interprets what it returns or raises."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """The options of a shared subscription, and its creation in every partition of a channel."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -8,8 +8,6 @@ program shows signs of life.
 
 # ruff: noqa: SLF001  the private fields of messages are read here, for speed
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ An ordinary subscription on the dead-letter channel remembers which letters have
 moves only past letters whose copy is durable, so an interrupted run repeats some and loses none.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence

@@ -1,12 +1,11 @@
 """The worker loop behind ``SharedSubscription.run``, built on the calls that any worker uses."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import functools
 import inspect
 import logging
+from annotationlib import Format
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import BrokenExecutor, Executor
@@ -241,7 +240,10 @@ def _check_function(function: Job) -> None:
     try:
         # Some built-in functions have no signature.
         with suppress(ValueError):
-            inspect.signature(function, follow_wrapped=False).bind(None)
+            # An annotation may name a type that is imported only for the type checker.
+            inspect.signature(
+                function, follow_wrapped=False, annotation_format=Format.FORWARDREF
+            ).bind(None)
     except TypeError as error:
         raise unusable(function) from error
 

@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001  the private fields of messages are read here, for speed
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

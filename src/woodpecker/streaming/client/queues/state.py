@@ -1,7 +1,5 @@
 """The settings and counts of a shared subscription, as users see them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Literal

@@ -7,8 +7,6 @@ all partitions, and tells the leader before it does [C140].
 
 # ruff: noqa: SLF001  the private fields of messages belong to the client
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

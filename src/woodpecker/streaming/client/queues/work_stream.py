@@ -1,7 +1,5 @@
 """The client's Work stream to the leader of one pchannel."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Self

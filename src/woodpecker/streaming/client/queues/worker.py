@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001  the private fields of messages are set and read here, for speed
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence

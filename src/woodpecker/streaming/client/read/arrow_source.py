@@ -1,7 +1,5 @@
 """Reads a channel as Arrow columns, which are built from its frames without ``Message`` objects."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence

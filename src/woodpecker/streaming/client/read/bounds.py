@@ -1,7 +1,5 @@
 """Where to start and end, as users say it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import cast

@@ -3,8 +3,6 @@
 [C260] A reader has reached a position once the program has finished with every delivery below it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from copy import copy

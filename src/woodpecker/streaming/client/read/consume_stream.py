@@ -1,7 +1,5 @@
 """The client's Consume stream to the leader of one pchannel."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Self
 

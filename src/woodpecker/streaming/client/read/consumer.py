@@ -4,8 +4,6 @@
 place stays before the batch until then, so after a broken stream it reads the batch again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

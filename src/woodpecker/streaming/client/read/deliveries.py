@@ -1,7 +1,5 @@
 """What ``consume`` returns: asynchronous iterators over the messages of a channel."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections import deque

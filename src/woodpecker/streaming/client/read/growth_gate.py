@@ -1,7 +1,5 @@
 """Lets a reader of a whole channel finish all partitions up to a cut before it goes beyond [C963]."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from typing import Protocol

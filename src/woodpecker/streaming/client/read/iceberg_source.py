@@ -1,7 +1,5 @@
 """Presents a channel to the Iceberg sink: its messages by position, and a subscription to move."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import closing, suppress

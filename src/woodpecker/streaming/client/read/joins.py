@@ -8,8 +8,6 @@ A reader asks for a turn only if it can hand out that batch without any other pa
 the partitions that wait at a barrier or a cut could keep the others from getting there.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Protocol
 

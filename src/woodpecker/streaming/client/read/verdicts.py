@@ -1,7 +1,5 @@
 """Asks a leader whether it can continue from a position, and turns its verdict into an error."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.errors import OutOfRange

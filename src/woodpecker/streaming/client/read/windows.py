@@ -4,8 +4,6 @@ Each gets a share when it opens, and the later ones get little. A quarter of the
 kept back, and lent to those that use up their window. So idle consumers do not slow a busy one.
 """
 
-from __future__ import annotations
-
 from woodpecker.streaming.client.read.consumer import Consumer
 
 LEAST_CREDIT_BYTES = 4 << 10

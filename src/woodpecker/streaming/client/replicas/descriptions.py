@@ -1,7 +1,5 @@
 """What the service knows of replicas, as users and commands see it."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Judges replicas by their descriptions, alike for the metrics, ``status`` and the console. Pure."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.client.replicas.descriptions import ReplicaDescription, ReplicaNode
 from woodpecker.streaming.requests.replicas import CATCHING_UP, FAILED, LOADING
 

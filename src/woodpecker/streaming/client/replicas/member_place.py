@@ -1,7 +1,5 @@
 """The place of a replica's objects in the service's store, which it reaches through any member."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The list of messages that a replica gives to ``apply``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from traceback import walk_tb
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """The arguments of ``Channel.replica``, and which of them make sense together."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from datetime import datetime, timedelta

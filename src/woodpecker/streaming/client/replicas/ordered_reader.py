@@ -1,7 +1,5 @@
 """Reads all partitions for a replica, in the order of ``core/read/replica_order.py``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """Where a replica's state stands in its channel, and what the leaders say about such a place."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The replica of a channel as users see it: it applies, waits and saves."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence

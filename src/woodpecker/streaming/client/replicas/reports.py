@@ -1,7 +1,5 @@
 """Reports all open replicas of one client in one request, which also renews their leases."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

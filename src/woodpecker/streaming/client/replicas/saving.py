@@ -1,7 +1,5 @@
 """Decides when a node saves, and takes each snapshot under the saver's lease."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

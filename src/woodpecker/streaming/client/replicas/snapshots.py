@@ -1,7 +1,5 @@
 """Asks the coordinator for one node's leases, and moves the snapshots that they cover."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

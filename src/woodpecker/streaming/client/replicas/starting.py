@@ -4,8 +4,6 @@
 resumed, or into which a load has begun, is continued where it stands or replaced by a snapshot.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs a user's function on a replica's state, and writes its result if that state still holds."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Inspects and moves the subscriptions of a channel without consuming from them."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@
 thousand of them, or at the end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_left

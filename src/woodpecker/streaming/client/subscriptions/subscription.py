@@ -1,7 +1,5 @@
 """An ordinary subscription, which has a cursor of the same name in each partition."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Back-pressure for one producer, whose queue is limited in bytes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Turns ``unchanged_since`` and ``reads`` into the columns of a batch, and verdicts into errors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain, islice

@@ -5,8 +5,6 @@ a key fail if that was the reason. Otherwise the batch is halved, until the inva
 If conditions were the reason, the calls that have such a condition fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 

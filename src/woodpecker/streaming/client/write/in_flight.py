@@ -26,8 +26,6 @@ flight until it gets a response.
   of it is ever committed.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Messages too large for one batch: a transaction of pieces, joined again where it is delivered."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

@@ -10,8 +10,6 @@ A merged batch fits the leader's limits, and a consumer's frame of 4 MiB. It sta
 a quota or a rate holds the producer back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 from typing import NamedTuple

@@ -7,8 +7,6 @@ forms stay. Each producer therefore also takes a new epoch of the form that it d
 
 # ruff: noqa: SLF001  this module is a part of the producer
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Self
 

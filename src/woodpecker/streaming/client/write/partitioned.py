@@ -1,7 +1,5 @@
 """The producer of a whole channel, which chooses a partition for each message."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import ExitStack

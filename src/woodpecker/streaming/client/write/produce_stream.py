@@ -3,8 +3,6 @@
 This module carries the frames. ``in_flight.py`` decides what the leader's responses mean.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

@@ -1,7 +1,5 @@
 """The producer through which users send messages to one channel."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The session of one producer: its drafts, and the callers that wait for their outcome."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The producer of a partition that a program may have chosen with ``Channel.partition_of``."""
 
-from __future__ import annotations
-
 from reprlib import repr as brief
 
 from woodpecker.errors import InvalidRequest

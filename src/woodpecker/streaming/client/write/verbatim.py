@@ -1,7 +1,5 @@
 """Sends messages that were read from one channel to another, exactly as they are."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Adopts the snapshots that 0.6.0 listed in users' logs. ``core/replicas/adoption.py`` has the rules."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace

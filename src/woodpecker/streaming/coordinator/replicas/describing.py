@@ -1,7 +1,5 @@
 """Describes replicas for operators, and asks the leaders how far their nodes are behind."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads and writes the hidden logs, in which the service keeps the replicas of its channels."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress

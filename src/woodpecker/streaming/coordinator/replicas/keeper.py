@@ -1,7 +1,5 @@
 """Grants the leases of one replica, and lists its snapshots."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """What the keeper of a replica asks of the leaders of its partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 from woodpecker.base.runtime.waves import in_pool

@@ -6,8 +6,6 @@ before its cut. So the snapshots that it copies are neither ahead of its cut nor
 channel's start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from woodpecker.base.runtime.waves import in_pool

@@ -1,7 +1,5 @@
 """The coordinator's handlers for replicas, and its table of them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Kafka's access control lists: what an ACL is, which are accepted, and what they decide. Pure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Container, Iterable, Iterator
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """How a member names a caller to another member, who trusts it. Pure."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
 from woodpecker.streaming.core.access.grants import ANYBODY, Who

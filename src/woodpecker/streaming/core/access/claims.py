@@ -1,7 +1,5 @@
 """Reads the user and the groups from the claims of a token. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

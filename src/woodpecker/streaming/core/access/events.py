@@ -1,7 +1,5 @@
 """What the audit trail tells, and how it lies in its logs. Pure."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict
 

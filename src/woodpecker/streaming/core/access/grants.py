@@ -19,8 +19,6 @@
    one needs such a grant, or ``manage`` on its channel [C1010].
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Decides whether a journal that was given no secret demands the one in the store."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.features import GUARDED_JOURNALS
 
 

@@ -4,8 +4,6 @@ A *named* issuer, one of ``oauth_issuers``, has users and groups such as ``@pods
 name begins with ``@``, so no token can spell a name that belongs to another issuer [C330].
 """
 
-from __future__ import annotations
-
 import re
 
 from woodpecker.errors import InvalidRequest

@@ -3,8 +3,6 @@
 An ACL that denies an action forbids it. Otherwise an ACL or a grant can allow it [C185].
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from functools import cached_property
 from typing import NamedTuple

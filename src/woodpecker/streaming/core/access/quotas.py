@@ -9,8 +9,6 @@ equally what the rest leave. Each member enforces its share with a leaky bucket,
 divides that share among the member's clients.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import fields, replace

@@ -15,8 +15,6 @@ A very large batch could outlast its client's timeout at every attempt. A batch 
 most ``HARDLY_AHEAD_MS`` ahead of the rate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from heapq import heapify, heappop, heappush, heapreplace
 from itertools import count

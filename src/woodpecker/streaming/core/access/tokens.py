@@ -1,7 +1,5 @@
 """The rules for logins with OAuth tokens: whom a token stands for, and for how long. Pure."""
 
-from __future__ import annotations
-
 import math
 import shlex
 from collections.abc import Container

@@ -3,8 +3,6 @@
 People complain about a grant that has no effect, but nobody complains about such a DENY.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from woodpecker.streaming.core.access.grants import Rules

@@ -1,7 +1,5 @@
 """Changes to users, grants, ACLs, quotas and secrets. Each takes the rules and returns new ones."""
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from collections.abc import Collection, Mapping, Sequence

@@ -16,8 +16,6 @@ the dirty part to its newest offset. It then rewrites the slices, and moves that
   replaces it with all of them, after the last has been written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from woodpecker.base.lazy_dataclasses import dataclass

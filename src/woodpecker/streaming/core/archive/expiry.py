@@ -4,8 +4,6 @@
 transaction holds. No hold ends by itself. Only committed messages count towards a size limit.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 from msgspec import Struct, structs

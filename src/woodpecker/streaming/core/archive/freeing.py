@@ -11,8 +11,6 @@
   later leader has added an object to the fold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

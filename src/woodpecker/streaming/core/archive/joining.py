@@ -14,8 +14,6 @@ A log with fewer slices joins those that would then get a storage class, and tho
 have added as many bytes to its checkpoints as the join would write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import takewhile
 

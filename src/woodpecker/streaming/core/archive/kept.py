@@ -5,8 +5,6 @@ first. Trims and expiry drop whole marks, so up to a sixteenth of a channel is s
 it is gone. In return, the state has a bounded size however long the channel is.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 SHARE = 16  # the distance between marks is the retained bytes divided by this

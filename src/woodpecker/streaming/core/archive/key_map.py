@@ -1,7 +1,5 @@
 """The key map of a compaction, which holds the newest offset of each key in a fixed amount of memory."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 from hashlib import blake2b

@@ -5,8 +5,6 @@ mark. A tombstone gets none until it is superseded, because C63 decides on it. N
 that the first pass has not read, or for which the marks have no room.
 """
 
-from __future__ import annotations
-
 import mmap
 
 _STAYS, _GOES = 1, 2

@@ -11,8 +11,6 @@ Channels with the same size limit share an object only if they reach that limit 
 speed. Otherwise, the slow ones would keep the expired slices of the fast ones in the store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple

@@ -7,8 +7,6 @@
   its cut is judged and described as if those were recorded.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from woodpecker.streaming.core.archive.expiry import cut_after, limits_of, removed_end_of

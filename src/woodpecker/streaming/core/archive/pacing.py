@@ -8,8 +8,6 @@ Copying also gets more time when what is due is about to leave the tail buffer, 
 reading it from the store would cost more than all the rest of a round.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto

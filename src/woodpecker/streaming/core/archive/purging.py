@@ -9,8 +9,6 @@ for long, the rest of that segment is copied into a *partial* archive, so that t
 Later messages stay in the log.
 """
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.archive.expiry import limits_of, removed_bytes
 from woodpecker.streaming.core.archive.joining import goal_of
 from woodpecker.streaming.core.archive.records import Slice

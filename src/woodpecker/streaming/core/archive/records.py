@@ -7,8 +7,6 @@ A channel's start has no record of its own. It is raised by ``Cut``, whether a u
 they expire.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 NEVER_MS = (1 << 63) - 1

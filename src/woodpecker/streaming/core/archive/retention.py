@@ -4,8 +4,6 @@
 checkpoint may turn out unreadable.)
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from woodpecker.streaming.core.archive.rules import log_low

@@ -16,8 +16,6 @@ only acknowledged messages. Reporting a new start [C121], trimming the log and d
 wait for more.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 

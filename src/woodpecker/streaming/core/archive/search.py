@@ -5,8 +5,6 @@ its archive is read from slices. The log is needed only from the channel's ``low
 log was trimmed beyond both does the channel begin where the log does.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Protocol

@@ -19,8 +19,6 @@ Merging takes the place of copying in this rule while it leaves very many fresh 
 and more with every pass. Neither old slices nor compaction slow anybody.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

@@ -11,8 +11,6 @@ No client can see any of that, because it belongs to vcids that no channel has y
 Every change below is safe to repeat, as a compare-and-swap with an unknown outcome requires [L6].
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from enum import StrEnum
 

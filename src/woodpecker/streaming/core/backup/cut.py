@@ -19,8 +19,6 @@ no port, certificate or login. Without write access it reads the two rounds itse
 readings of the records, which succeeds if the service is stopped or idle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import field
 from enum import StrEnum

@@ -15,8 +15,6 @@ never passes what was durable after the second round, however busy the logs are.
 a client that commits while a write is still unanswered, which can cost another round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple

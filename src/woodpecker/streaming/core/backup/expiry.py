@@ -4,8 +4,6 @@
 older half of the time that its messages span. It never does so silently.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 

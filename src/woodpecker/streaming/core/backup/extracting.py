@@ -13,8 +13,6 @@ subscriptions stay valid. Only committed messages are copied.
 coordinator would finish it, and a replica cannot pass a barrier that lacks a copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 

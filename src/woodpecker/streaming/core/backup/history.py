@@ -13,8 +13,6 @@ Such a log uses seqs and offsets a second time. The position where it continued 
   cause in a field of its answer. Clients know only that positions of one term share a history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import field
 

@@ -24,8 +24,6 @@ notes, and a repair trusts whichever of the two is stricter.
 - [C1014] A topic's protection is confirmed only once it has a note, and a repair restores it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Collection, Iterable, Sequence

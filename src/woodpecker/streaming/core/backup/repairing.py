@@ -5,8 +5,6 @@ the split as decided if its parent has ceded, or if any of its children has been
 Otherwise nothing has relied on it, and it is cancelled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

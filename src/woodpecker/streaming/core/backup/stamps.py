@@ -11,8 +11,6 @@
   process has read the record too often since its last check for a restore to fit in between.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

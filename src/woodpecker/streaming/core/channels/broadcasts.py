@@ -19,8 +19,6 @@ A broadcast is a sequence of idempotent steps, so a new coordinator can finish i
   that starts with the results of the other targets, and takes the key over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Protocol

@@ -9,8 +9,6 @@ the head since reading it. A new coordinator puts its epoch into the head, which
 then write. It rewrites each record that the head names, so that no delayed write can land.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple

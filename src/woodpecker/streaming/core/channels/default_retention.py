@@ -8,8 +8,6 @@ A topic that follows has the attribute ``INHERITED``, with the value that it las
 stored and applied like any other, so leaders know nothing of the default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from woodpecker.streaming.core.channels import topic_attributes

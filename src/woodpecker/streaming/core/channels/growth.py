@@ -21,8 +21,6 @@ from there on. A cut for a higher number also stands for all lower ones that a p
   then say that they are *astride* the growth, and no condition holds for them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from operator import attrgetter

@@ -11,8 +11,6 @@
   partitions. One that the backup lacks begins at the restored end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 

@@ -12,8 +12,6 @@ is the only sign that the position says nothing about the next topic of the same
   come before the deletion. A refusal would block a consumer whose position is still right.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from woodpecker.base.lazy_dataclasses import dataclass

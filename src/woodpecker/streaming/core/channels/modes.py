@@ -10,8 +10,6 @@
   behind has the mode that its successor expects under that name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from woodpecker.log.rules.ids import Kind

@@ -1,7 +1,5 @@
 """Which partition of a channel a message with a key goes to: as by the default partitioner of Kafka's Java client."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from struct import Struct, unpack_from
 

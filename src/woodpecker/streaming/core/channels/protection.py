@@ -5,8 +5,6 @@ deletion. Protection is the topic setting ``woodpecker.protected``. It counts on
 an active setting, which the coordinator adds. Older releases stored it without any effect.
 """
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.channels.topic_attributes import (
     ACTIVE_PREFIX,
     PREFIX,

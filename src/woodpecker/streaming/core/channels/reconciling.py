@@ -6,8 +6,6 @@ mark before it touches a log. A restore, whose logs are newer than its records, 
 At no moment does a log delete more than the record says.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import replace

@@ -5,8 +5,6 @@ round: every channel in a log gets a record, which deletes no more than that log
 deletion is begun, so a record can only become a tombstone when its channel is gone from its log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import reduce

@@ -11,8 +11,6 @@ the only value of a key, from which applications rebuild their state. Neither ha
 policy is empty, which asks that nothing is removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

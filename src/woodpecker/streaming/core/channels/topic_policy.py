@@ -6,8 +6,6 @@ delete messages. Only the coordinator marks one as active (see ``topic_attribute
 with writing the policy to the log of every partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -17,8 +17,6 @@ whenever something changes, so the next call repairs a crash at any point.
 * After three failed openings in a row, the attempts are spaced by pauses that grow to a minute.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import replace
 

@@ -10,8 +10,6 @@ splits which that leader knows, so a client never takes it for the leader of a p
 left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 

@@ -6,8 +6,6 @@ and idle pchannels are spread by their number. Ties go to the zone with less loa
 smaller id, so the choice is deterministic.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from types import MappingProxyType

@@ -6,8 +6,6 @@ blocks of its logs so that they stay within their shares. All costs are in dolla
 present rate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -3,8 +3,6 @@
 The planner can only move logs, so each cost is given to the partitions that it would follow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import field
 

@@ -1,7 +1,5 @@
 """Adds up what the logs in each directory report about their disk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

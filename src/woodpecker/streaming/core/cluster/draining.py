@@ -1,7 +1,5 @@
 """Decides whether a whole member can be stopped, which also depends on its journal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

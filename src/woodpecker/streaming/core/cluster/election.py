@@ -8,8 +8,6 @@ The holder stops deciding when its newest confirmed heartbeat is older than half
 coordinators rarely decide at once. Even that is safe, because every decision is a compare-and-swap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -12,8 +12,6 @@ the metadata store, the timeouts of all sessions restart.
 All times are milliseconds on the coordinator's own monotonic clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import field, replace
 from enum import StrEnum

@@ -5,8 +5,6 @@ acknowledged messages, so its member stays in sight for a day. Only the node's r
 removed, and a node without a record counts as gone, so no message depends on this rule.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.records import NodeRecord
 

@@ -1,7 +1,5 @@
 """What nodes and the coordinator tell each other about health. ``sickness.py`` has the rule."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

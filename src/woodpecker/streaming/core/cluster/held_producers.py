@@ -5,8 +5,6 @@ soon as it may. That alone is normal on a distant bucket, where a producer just 
 request. It is held back only if it cannot: its batches are full, or a request has only one partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

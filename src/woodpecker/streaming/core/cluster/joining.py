@@ -11,8 +11,6 @@ compare-and-swap on the record that was examined, and the record is written agai
 process starts serving.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import StrEnum
 from itertools import count

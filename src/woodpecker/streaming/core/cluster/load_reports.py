@@ -1,7 +1,5 @@
 """What the coordinator tells operators about an uneven load."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

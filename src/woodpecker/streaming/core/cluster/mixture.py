@@ -1,7 +1,5 @@
 """Sums up a service's logs by the mode that they are pinned to, for the status and the console."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

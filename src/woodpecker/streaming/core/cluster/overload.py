@@ -4,8 +4,6 @@ A process is full if, on average, some turn was waiting, and the waits were long
 because one slow turn or many short waits also occur in a process that keeps up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

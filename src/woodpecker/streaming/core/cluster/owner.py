@@ -12,8 +12,6 @@ the outcomes of earlier effects, and reports ``Stopped`` once nothing of that li
 smaller claim. Otherwise a late order of an old term would take the log back from its successor.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from enum import StrEnum
 

@@ -5,8 +5,6 @@ therefore leaves its idle spare logs out. It uses the busy ones, or else the top
 while it is small would need new splits when it grows again.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 

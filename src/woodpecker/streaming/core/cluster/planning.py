@@ -5,8 +5,6 @@ estimates are for one busy log with evenly spaced entries. They include sealing,
 Costs are in dollars per 30 days.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import field, replace
 

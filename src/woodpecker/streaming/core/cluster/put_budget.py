@@ -5,8 +5,6 @@ the bound on splits, so a cluster at its largest size is never slowed. The rules
 a mistake costs time or money, but no message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Adds up the nodes' use of quotas for the coordinator, at a cost that follows the changes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from woodpecker.streaming.core.access.quotas import QuotaUsage, together

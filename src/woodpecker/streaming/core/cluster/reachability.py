@@ -9,8 +9,6 @@ With two members there is no such majority, so only the session record counts. A
 costs a failover, but never data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 SILENT_MS = 5_000.0

@@ -7,8 +7,6 @@ and the time of its requests. A log's groups and transactional ids are one more 
 has no partitions and stays in the log when that is split.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -7,8 +7,6 @@ may be damaged or flooded, and would then condemn each of its leaders in turn.
 A wrong verdict costs a few moves, but never data. Times are on the coordinator's monotonic clock.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field, replace

@@ -8,8 +8,6 @@ The clients of a moved log reconnect, which is work for its new process, and hid
 while. So a new process gets its logs gradually, and busy ones do not pass logs around.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence

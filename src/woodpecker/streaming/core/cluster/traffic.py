@@ -4,8 +4,6 @@ A *load* is in bytes a second. Requests add the bytes that would take as much CP
 time is estimated from counts, so it depends neither on the machine nor on how busy it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 

@@ -4,8 +4,6 @@ Every worker is a streaming node. The first one has the member's name, and the o
 number to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

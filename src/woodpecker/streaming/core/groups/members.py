@@ -4,8 +4,6 @@ Such a group keeps its offsets in the same row as a classic one (``core/groups/r
 decide what is recorded are in ``kafka/groups/consumer.py``. The fields below are a stored format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from math import ceil
 

@@ -4,8 +4,6 @@ The messages are in queues of the group's name, one in each partition. Members a
 because all of them get all partitions. The fields below are a stored format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec import Struct

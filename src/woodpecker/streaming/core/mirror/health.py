@@ -11,8 +11,6 @@ A partition's health is stored and sent as one number, its *code*. The field for
 A release that takes all codes for times finds the others very old, which is the safe side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

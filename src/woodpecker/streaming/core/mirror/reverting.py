@@ -5,8 +5,6 @@
   it, or is refused.
 """
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.batch_meta import Revert
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal

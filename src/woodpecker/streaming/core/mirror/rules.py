@@ -18,8 +18,6 @@ As in ``admission.py``, each decision rests on the fold with all sequenced recor
   (``admission.trim_refusal``), because a consumer that moves here may need all that the source keeps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

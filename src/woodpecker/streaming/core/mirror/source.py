@@ -7,8 +7,6 @@ write is decided by its log alone (``core/mirror/rules.py``).
 Promotion moves the source into two other attributes, so that it can be reverted [C286].
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -10,8 +10,6 @@ that is named after the queue's, and is created for the first of them.
 it. So only those who may write to that channel can write a message that names it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 
 from woodpecker.base.lazy_dataclasses import dataclass

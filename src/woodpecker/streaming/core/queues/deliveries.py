@@ -8,8 +8,6 @@ that is durable. ``queue_rules.py`` and ``queue_keys.py`` describe the rules.
 else with a message, and a Kafka client needs the lock to acknowledge as well.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from copy import copy
 from operator import attrgetter

@@ -5,8 +5,6 @@ and no longer locked. Otherwise a new leader could deliver the first after the s
 workers could run both at once. Messages without a key are in no order.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

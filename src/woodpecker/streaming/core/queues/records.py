@@ -5,8 +5,6 @@ and not in their column, so that the channel's readers skip them like those of o
 The fields of every ``Struct`` below are a stored format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 

@@ -14,8 +14,6 @@
   long again while it runs. Only in its last delivery does it keep its worker until it ends.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from msgspec import Struct

@@ -3,8 +3,6 @@
 Every range is half-open: ``(first, end)`` holds ``first`` but not ``end``.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter

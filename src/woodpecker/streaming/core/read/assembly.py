@@ -12,8 +12,6 @@ own position. A transaction is delivered whole, at the position of its commit.
   count differs from what was read is corruption.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import field
 

@@ -1,7 +1,5 @@
 """Filters of consumers: judged per message, after its transaction is whole."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 

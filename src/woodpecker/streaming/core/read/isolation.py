@@ -9,8 +9,6 @@
   would take a forgotten abort for a commit.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 

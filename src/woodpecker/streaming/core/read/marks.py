@@ -8,8 +8,6 @@ batches. Parts are found by binary search, because offsets and newest times only
 scan for longer, but never makes them skip a message.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import defaultdict, deque

@@ -17,8 +17,6 @@
   all. If any copy of a barrier lies beyond the end, its other partitions end before it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet

@@ -9,8 +9,6 @@
 ``core/archive/expiry.py`` decides how far retention may move the start.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from woodpecker.streaming.core.archive.search import log_begins

@@ -7,8 +7,6 @@
   Otherwise a reader could find a batch neither in the buffer nor in the log.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import defaultdict, deque

@@ -14,8 +14,6 @@ snapshots already, a list is adopted as ``NAME@LOG``, and that log is refused un
 snapshots will be deleted in time. It gets copies of them, unless they are in another store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from hashlib import sha256

@@ -7,8 +7,6 @@ the record has not given out proves that the record is old. Such a record decide
 repair has listed the snapshots again, and has skipped every number that an object has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Compares snapshots with the folds of their channel, for commands that work without a leader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import chain, repeat
 

@@ -5,8 +5,6 @@ save names only its own objects and those of its base, which stays listed or ret
 ends. So garbage stays garbage, and a record that was read at any earlier time may decide.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Checks the values in the requests about replicas. Every check raises InvalidRequest."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.errors import InvalidRequest

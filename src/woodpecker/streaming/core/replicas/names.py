@@ -4,8 +4,6 @@ An object's name has its replica's random id, the number and the random token of
 counter. So no name is used twice, and none says anything about the contents.
 """
 
-from __future__ import annotations
-
 import re
 
 from woodpecker.log.rules.channel_snapshots import short_name

@@ -6,8 +6,6 @@ from the next reports whose it is.
 [C1114] A lease ends if its node is silent for too long, and at the latest after ``LONGEST_MS``.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.replicas.records import ReplicaRecord, SaveLease
 from woodpecker.streaming.requests.replicas import (

@@ -5,8 +5,6 @@ A channel has one hidden log for them (``names.py``), which has no entries. Each
 snapshot's ``SnapshotHead`` is an object of that log, and never changes.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.channel_snapshots import SnapshotPosition
 

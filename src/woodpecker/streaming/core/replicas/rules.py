@@ -14,8 +14,6 @@ each listed snapshot contains all older ones, and a slow node cannot evict the u
 a node replays the channel from its start, they stay at the start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 

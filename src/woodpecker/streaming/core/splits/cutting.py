@@ -1,7 +1,5 @@
 """When a log may be split, and the state with which its child begins."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.archive.rules import is_archived, needed_from
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal

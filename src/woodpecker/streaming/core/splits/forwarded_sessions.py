@@ -8,8 +8,6 @@ no leader has to store them.
 The suffix is untrusted, but it can say nothing that the same user could not send to a child.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Collection, Iterable, Mapping
 from typing import Annotated

@@ -16,8 +16,6 @@
 Every change below is safe to repeat, as a compare-and-swap with an unknown outcome requires [L6].
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -11,8 +11,6 @@
 In this module, ``reports`` has the newest report of each pchannel whose report could be read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The log records of splits. They are stored as declared."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from woodpecker.streaming.core.splits.slots import Cession

@@ -6,8 +6,6 @@ and follow the oldest matching split of each log. Splits are only appended, so a
 moves down a tree of logs, and an outdated route always leads to an ancestor of its holder.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 

@@ -7,8 +7,6 @@ This code runs in the client, which hands the messages out. ``cursors.py`` has t
 oldest such message, or else the position that deliveries and ``Progress`` frames have reached.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 

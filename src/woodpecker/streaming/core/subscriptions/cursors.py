@@ -12,8 +12,6 @@
 ``core/tables/subscriptions.py`` says where the state is stored.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import replace

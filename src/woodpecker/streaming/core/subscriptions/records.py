@@ -5,8 +5,6 @@ the vcid in their body and not in their column, so that the channel's readers sk
 The fields of every ``Struct`` below are a stored format.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from woodpecker.streaming.core.subscriptions.cursors import CursorRecord

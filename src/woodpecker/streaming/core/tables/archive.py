@@ -1,7 +1,5 @@
 """The tables of the archive. They are empty below feature level 3. ``core/archive/rules.py`` has the rules."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain

@@ -1,7 +1,5 @@
 """What all tables of a fold have in common."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sized
 from itertools import islice

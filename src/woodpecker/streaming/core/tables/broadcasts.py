@@ -1,7 +1,5 @@
 """The unfinished broadcasts that a log has already received."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The channels of a log, and the offsets, start, size and cuts of each."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -11,8 +11,6 @@
 The fields of every ``Struct`` below are a stored format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from msgspec import Struct

@@ -5,8 +5,6 @@ is therefore an integer key and a string of bytes, neither of which the garbage 
 The bytes are its row in a checkpoint, so writing one only joins them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The mirrored partitions and groups of a log. ``core/mirror/rules.py`` has their rules."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from woodpecker.streaming.core.batch_meta import (

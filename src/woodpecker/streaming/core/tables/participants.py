@@ -5,8 +5,6 @@ unless its transaction is listed as open or aborted. ``core/txn/participant.py``
 records are written.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The sessions of native producers, which make retries idempotent."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Mapping
 
 from msgspec import Struct, structs

@@ -6,8 +6,6 @@
   message is finished only as a dead letter, and a finished one never comes back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 from msgspec.structs import replace

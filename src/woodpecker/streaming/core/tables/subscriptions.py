@@ -10,8 +10,6 @@ store. The first leader after the upgrade copies them into this table.
 - [C113] The cursors are deleted only when the copy would survive the loss of a buffer disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 
 from msgspec.structs import replace

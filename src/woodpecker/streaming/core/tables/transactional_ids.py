@@ -3,8 +3,6 @@
 ``core/txn/coordinator.py`` decides which records are written.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """The open transactions of native producers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

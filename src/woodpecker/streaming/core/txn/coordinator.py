@@ -20,8 +20,6 @@ awaiting anything in between, and responds once the row is durable [C6]. A refus
   and two requests may name different ones after a split.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct

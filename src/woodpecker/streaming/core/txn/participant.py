@@ -14,8 +14,6 @@
   A log loses only its end, so no marker outlives its decision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import Struct

@@ -22,8 +22,6 @@ The coordinator keeps the unclaimed spares in memory. ``add`` and ``verify`` als
 are left, and the caller takes them over in the step in which it writes the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

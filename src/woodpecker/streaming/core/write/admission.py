@@ -17,8 +17,6 @@ here changes the fold.
   and the channel is not gone.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct, structs
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The conditions of a batch as a producer sends them, and their limits."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import Struct

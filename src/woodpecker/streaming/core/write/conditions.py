@@ -14,8 +14,6 @@
 - [C1237] A bookmark of another partition, or one that is ahead of the log, is refused as invalid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, chain
 from operator import add, gt

@@ -9,8 +9,6 @@ The usual credit is smaller if the queue is, because one stream would otherwise 
 that all producers of the log are slowed or refused.
 """
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.write.admission import SPARED_SHARE
 
 # On a slow link, a wider credit would only make everybody wait longer.

@@ -17,8 +17,6 @@ look like a repeat wherever the request was written.
 log, so it needs neither a durable write nor a proof of ownership.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.fold import Fold

@@ -8,8 +8,6 @@ producer learns it. So an epoch is never reused, even after the name was forgott
 an old process with epoch 1 could write into a new epoch 1.
 """
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import (

@@ -6,8 +6,6 @@ may write to any channel of the log. Of the two sessions that a name can have in
 the one with the higher epoch may write. Epochs are seqs of one log, so they can be compared.
 """
 
-from __future__ import annotations
-
 PRODUCER_MAX_CHARS = 200
 _SEPARATOR = "\x00@"
 _VCID_MAX_DIGITS = 19

@@ -7,8 +7,6 @@ Back-pressure cannot deadlock. Control records and the ends of transactions have
 the queue, and reads, checkpoints and trims never wait for producers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from enum import StrEnum

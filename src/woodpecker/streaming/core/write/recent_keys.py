@@ -11,8 +11,6 @@ All places are *ends*: the position directly after a message, as one integer. A 
 a bookmark if its end is above that of the bookmark. The end 0 stands for no write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container, Sequence
 from itertools import count
 

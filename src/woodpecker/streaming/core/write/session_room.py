@@ -15,8 +15,6 @@ A new session evicts old ones. So one is always admitted if old ones are overdue
 Without new sessions, the leader writes ``Limit`` records for that purpose.
 """
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.fold import Fold
 
 SESSION_BYTES = 256  # with five batches, and its place in a table that has just grown

@@ -23,8 +23,6 @@ and grants of anonymous producers are never stored, so they need rules:
   the highest of their leads, up to one step. Leads shrink at the same rate, so they then stay equal.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from msgspec import Struct, structs

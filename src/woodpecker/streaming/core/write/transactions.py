@@ -3,8 +3,6 @@
 Only the leader has timers. It writes each abort to the log, so readers need no clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 

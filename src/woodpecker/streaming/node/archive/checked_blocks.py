@@ -4,8 +4,6 @@
 damage, although its slice may stay for another day.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 

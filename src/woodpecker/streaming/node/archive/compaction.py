@@ -1,7 +1,5 @@
 """The two passes that compact one channel. ``core/archive/compaction.py`` has the rules."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, closing
 

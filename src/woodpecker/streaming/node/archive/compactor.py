@@ -1,7 +1,5 @@
 """Finds the channels that are due for compaction, and records what their compactions produce."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, aclosing
 from dataclasses import field

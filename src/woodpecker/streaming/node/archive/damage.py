@@ -1,7 +1,5 @@
 """Remembers the slices that merging or compaction could not read."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """How large a log's archive is and how far its rounds are behind, for pacing, metrics and ``status``."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 [C562] Every index and block is checked before it is copied, and a copied block keeps its digest.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from functools import partial

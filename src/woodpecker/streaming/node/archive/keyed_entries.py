@@ -1,7 +1,5 @@
 """Shows compaction the keys of an entry, native or Kafka's, and builds a copy with fewer messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import compress, islice
 

@@ -1,7 +1,5 @@
 """Finds the slices that are due for merging, joining or moving, in short steps."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Iterator, Sequence

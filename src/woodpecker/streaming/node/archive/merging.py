@@ -1,7 +1,5 @@
 """Merges and joins slices, purges trimmed ones, and moves those of objects that are largely dead."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Runs rounds that overlap: one gathers while several upload, and all are recorded in order [C430]."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

@@ -1,7 +1,5 @@
 """Divides a log into portions, and finds those that are due. ``core/archive/timing.py`` has the rules."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from woodpecker.base.lazy_dataclasses import dataclass

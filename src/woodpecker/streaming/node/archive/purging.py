@@ -1,7 +1,5 @@
 """Rewrites a channel's first slice without its removed messages, by ``core/archive/purging.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

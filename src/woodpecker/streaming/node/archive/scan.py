@@ -1,7 +1,5 @@
 """Reads the log for the archive, from memory if possible."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import AsyncExitStack, aclosing

@@ -7,8 +7,6 @@ they write, so that one flood does not slow its neighbours.
 ``streaming/core/archive/slowing.py`` and ``log/rules/disk_space.py`` have the rules.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 

@@ -3,8 +3,6 @@
 ``core/archive/expiry.py`` has the rules. It also makes starts exact, so that purges can follow them.
 """
 
-from __future__ import annotations
-
 from woodpecker.errors import Corrupt
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.core.archive.expiry import Expiry, cut_of, expiry_of, limits_of

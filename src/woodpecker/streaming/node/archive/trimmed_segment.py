@@ -1,7 +1,5 @@
 """Finds what a log with one channel must archive, so that its removed messages can go."""
 
-from __future__ import annotations
-
 from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.core.archive.purging import segment_patience_ms
 from woodpecker.streaming.core.archive.retention import start_floor

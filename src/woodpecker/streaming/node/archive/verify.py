@@ -1,7 +1,5 @@
 """Checks the archives of a pchannel from the store alone, whether or not a leader is serving it."""
 
-from __future__ import annotations
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Corrupt, NotFound

@@ -1,7 +1,5 @@
 """Reaches the leaders of a split log's children on behalf of a caller [C211]."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Finds the outcome of a native transaction, which a split may have moved to a child."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.streaming.auth.authorizer import PRINCIPAL

@@ -1,7 +1,5 @@
 """Forwards the producers of a Produce stream, by the rules of ``core/splits/forwarded_sessions.py``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Forwards the consumers of a Consume stream, and the workers of a Work stream."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Divides the stream of a client that does not know of a split among a log and its children."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable

@@ -1,7 +1,5 @@
 """Commits the offsets that consumer groups have in the source of a mirror."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from woodpecker.streaming.core.access.permissions import Action

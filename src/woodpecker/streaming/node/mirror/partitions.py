@@ -1,7 +1,5 @@
 """Appends to mirrored partitions, describes them, promotes them and reverts that."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

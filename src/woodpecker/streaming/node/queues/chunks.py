@@ -1,7 +1,5 @@
 """The stored batches that a queue has read, and the parts of them that it hands to workers."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Sequence
 from hashlib import blake2b

@@ -4,8 +4,6 @@ Each dead-letter channel has a task of its own, so one that takes no messages de
 task reads a queue's letters only once the channel is open, and holds one round of them at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Reports the metrics of a leader's queues, summed over its log."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from woodpecker.streaming.node.leader import PchannelLeader

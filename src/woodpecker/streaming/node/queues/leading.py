@@ -1,7 +1,5 @@
 """What the queues need of their leader and their node."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from woodpecker.base.lazy_dataclasses import dataclass

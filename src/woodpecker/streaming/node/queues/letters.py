@@ -1,7 +1,5 @@
 """Reads the rejected messages of a queue and turns them into dead letters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Creates and configures shared subscriptions for native clients."""
 
-from __future__ import annotations
-
 from msgspec import structs
 
 from woodpecker.log.rules.ids import MAX_NAME_CHARS, check_name

@@ -4,8 +4,6 @@ A chunk is dropped as soon as none of its messages waits for a worker. One that 
 again, by a task of its own, so that a slow read of the archive holds up no new message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ into the next, so a busy queue costs one record per write of the log, and an idl
 Acknowledgements that nothing waits for are gathered for longer, and share a block with messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

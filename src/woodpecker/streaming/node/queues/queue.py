@@ -1,7 +1,5 @@
 """Runs one work queue for its leader. ``core/queues/deliveries.py`` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Creates, finds and deletes the work queues of one leader."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 

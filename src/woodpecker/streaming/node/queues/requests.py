@@ -3,8 +3,6 @@
 They take the same permissions as for ordinary subscriptions, and the ACLs of groups apply.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Holds memory for one round of a queue's deliveries, until the workers' outboxes count them."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.node.memory import Reservation
 
 

@@ -3,8 +3,6 @@
 Every error is a ``Refused`` or an error of the store.
 """
 
-from __future__ import annotations
-
 from dataclasses import field
 
 from woodpecker.base.lazy_dataclasses import dataclass

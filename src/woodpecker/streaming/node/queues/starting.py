@@ -1,7 +1,5 @@
 """What creating, resetting and configuring a queue have in common."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The server side of a Work stream."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from functools import partial

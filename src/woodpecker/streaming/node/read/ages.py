@@ -1,7 +1,5 @@
 """What a leader remembers about retention by age, so that applying it often costs few requests."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import field
 

@@ -1,7 +1,5 @@
 """Measures how far the nodes of replicas are behind in a partition."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from woodpecker.errors import OutOfRange

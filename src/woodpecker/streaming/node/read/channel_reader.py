@@ -5,8 +5,6 @@ channel's archive from its slices. This module chooses the source, skips other c
 assembles batches into deliveries. What to send, and when, is left to the caller.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 

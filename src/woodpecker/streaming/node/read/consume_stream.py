@@ -1,7 +1,5 @@
 """The server side of a Consume stream."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

@@ -18,8 +18,6 @@ out too, because reading them costs as much.
 So does a lack of memory, which ``consumer_memory.py`` explains, and a lack of time in the scheduler.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable
 from dataclasses import replace

@@ -4,8 +4,6 @@ A consumer reserves before it reads, and until the outbox has its messages. If i
 others need that memory, it is *parked*: it drops what it has read, and reads that again later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from woodpecker.streaming.frames import ConsumeDown

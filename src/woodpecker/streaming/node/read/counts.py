@@ -3,8 +3,6 @@
 Only the two places where the count begins may have to be looked up in the log or in the archive.
 """
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.locating import offset_at
 from woodpecker.streaming.node.read.moving_starts import apply_age, exact_start, seq_at_cutoff

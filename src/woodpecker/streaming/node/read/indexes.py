@@ -4,8 +4,6 @@ The decoded index of a gigabyte takes more than a megabyte. Each reader therefor
 the rows that it needs next, and all share a bounded cache of indexes in their stored form.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec import Struct

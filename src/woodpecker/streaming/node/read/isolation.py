@@ -3,8 +3,6 @@
 ``core/read/isolation.py`` has the rules.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from woodpecker.streaming.core.archive.expiry import NOT_HELD, grace_us, limits_of

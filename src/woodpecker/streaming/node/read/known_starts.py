@@ -3,8 +3,6 @@
 ``core/read/start.py`` has the rules, and ``moving_starts.py`` finds out where a start has to move.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from woodpecker.streaming.core.archive.search import first_seq

@@ -3,8 +3,6 @@
 A restore sends such a letter again, and needs the original message for that.
 """
 
-from __future__ import annotations
-
 from woodpecker import Log
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.core.archive.expiry import NOT_HELD

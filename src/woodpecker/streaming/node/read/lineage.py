@@ -1,7 +1,5 @@
 """Reads a log together with what it has inherited from the logs that it was split from [C213]."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from datetime import UTC, datetime, timedelta

@@ -3,8 +3,6 @@
 Every function may raise Refused and the errors of the store.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A batch as consumers see it, whether it comes from the tail buffer or from the log."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Sequence
 from itertools import chain
 

@@ -6,8 +6,6 @@ an age ends does need one, so that is done only when a client asks where the cha
 Every function may raise Refused and the errors of the store. ``core/read/start.py`` has the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

@@ -5,8 +5,6 @@ the log is trimmed under it [C57]. It does not assume that offsets are dense. Ma
 transactions and compaction leave gaps between batches, and a batch may have gaps inside.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable
 
 from msgspec import Struct, structs

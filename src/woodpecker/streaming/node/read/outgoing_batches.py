@@ -8,8 +8,6 @@ only after the last step. Kafka batches that the server unpacks are sent in part
 parts gets a native batch in one frame, unless it cannot fit into one.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterator, Sequence
 from itertools import accumulate, chain, repeat, takewhile

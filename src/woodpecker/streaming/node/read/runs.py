@@ -1,7 +1,5 @@
 """Reads a pchannel's log for lagging consumers, in shared runs of a few MiB."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Lets the readers of a large message share its bytes, for as long as any of them holds it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from weakref import WeakValueDictionary

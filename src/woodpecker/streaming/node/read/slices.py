@@ -9,8 +9,6 @@ replace slices at any time. A missing object is corrupt only if the fold still l
 proof of ownership. A replaced leader would otherwise report what its successor has merged as lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence

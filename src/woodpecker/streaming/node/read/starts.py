@@ -3,8 +3,6 @@
 A reader whose next message was removed is refused, so that none is skipped silently [C32].
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Notifies a leader's consumers of newly acknowledged batches in their channels."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Protocol
 from weakref import WeakValueDictionary

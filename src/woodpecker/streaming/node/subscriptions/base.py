@@ -1,7 +1,5 @@
 """What storing subscriptions needs of a leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

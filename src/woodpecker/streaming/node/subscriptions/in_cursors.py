@@ -8,8 +8,6 @@ A log with an archive is trimmed without regard to subscriptions. Only the data 
 subscription stands, and the cursor's position never moves back, since that place may be trimmed.
 """
 
-from __future__ import annotations
-
 from woodpecker import Cursor, Log
 from woodpecker.streaming.codec.cursors import decode_cursor
 from woodpecker.streaming.core.subscriptions.cursors import CursorRecord

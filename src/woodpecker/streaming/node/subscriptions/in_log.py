@@ -1,7 +1,5 @@
 """Stores subscriptions as rows of the fold."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.core.subscriptions.records import (

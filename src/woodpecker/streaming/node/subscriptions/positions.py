@@ -1,7 +1,5 @@
 """Keeps the positions of a log's subscriptions in memory, for retention and for metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping
 from contextlib import contextmanager
 

@@ -3,8 +3,6 @@
 ``core/tables/subscriptions.py`` has the rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -3,8 +3,6 @@
 ``core/subscriptions/cursors.py`` has the rules. Every function may raise Refused or WoodpeckerError.
 """
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from functools import partial
 

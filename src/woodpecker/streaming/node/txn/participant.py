@@ -3,8 +3,6 @@
 ``core/txn/participant.py`` has the rules. Every function can raise Refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping, Sequence

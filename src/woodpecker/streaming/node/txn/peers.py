@@ -1,7 +1,5 @@
 """Sends requests about transactions to the leaders of pchannels, on this node or another."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Runs the coordinators and the participants of Kafka's transactions for all logs of a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

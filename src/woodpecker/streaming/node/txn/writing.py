@@ -1,7 +1,5 @@
 """The checks before and after a transaction's records are written. Every error is a ``Refused``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from woodpecker.observability.names import Counter

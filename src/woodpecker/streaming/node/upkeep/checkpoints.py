@@ -9,8 +9,6 @@
 - [L33] No checkpoint is deleted while a backup holds the log.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import aclosing

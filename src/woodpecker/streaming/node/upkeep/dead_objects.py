@@ -5,8 +5,6 @@ task decides nothing. A listed object is only a candidate, which is compared wit
 pending objects at one moment. The task deletes only what ``release`` has found to be safely dead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -1,7 +1,5 @@
 """Watches the disk of a leader's directory, and has space freed early while it is short."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

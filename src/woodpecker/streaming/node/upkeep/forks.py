@@ -1,7 +1,5 @@
 """Stores the forks of a log among its objects, so that every later backup copies them."""
 
-from __future__ import annotations
-
 from woodpecker import Log
 from woodpecker.streaming.codec.forks import decode_fork, encode_fork
 from woodpecker.streaming.core.backup.history import Fork, History

@@ -1,7 +1,5 @@
 """Frees the space of what a pchannel no longer needs. ``core/archive/freeing.py`` has the rules."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The metrics of one pchannel leader."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter as Tally
 from collections import defaultdict

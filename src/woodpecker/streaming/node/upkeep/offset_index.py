@@ -1,7 +1,5 @@
 """The index that maps Kafka offsets and timestamps to positions in a pchannel's log."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_right, insort

@@ -1,7 +1,5 @@
 """Stores among a log's objects what it still needs of the other logs of its family [C214]."""
 
-from __future__ import annotations
-
 import logging
 
 from woodpecker import Log

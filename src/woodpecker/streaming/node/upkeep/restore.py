@@ -4,8 +4,6 @@
 restore that succeeds can be served.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """Applies retention to a pchannel's log. ``core/archive/retention.py`` has the rules."""
 
-from __future__ import annotations
-
 from woodpecker.errors import Fenced
 from woodpecker.log.rules.space import Layout
 from woodpecker.log.upkeep.space import LogSpace

@@ -1,7 +1,5 @@
 """Schedules a leader's background work: clock, timeouts, rates, checkpoints and retention."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

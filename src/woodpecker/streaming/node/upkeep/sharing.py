@@ -3,8 +3,6 @@
 For a log that was never part of a split, nothing here makes a request.
 """
 
-from __future__ import annotations
-
 from woodpecker import Log
 from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of, log_of, splits_of
 from woodpecker.streaming.core.splits.needs import (

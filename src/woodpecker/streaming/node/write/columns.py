@@ -1,7 +1,5 @@
 """Validates a producer's messages and converts their columns into log entry headers."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, Sequence
 from operator import itemgetter
 from sys import getsizeof

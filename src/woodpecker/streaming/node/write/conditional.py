@@ -1,7 +1,5 @@
 """Carries out the rules of ``core/write/conditions.py`` for a batch on a Produce stream."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from woodpecker.errors import WoodpeckerError

@@ -1,7 +1,5 @@
 """Widens the credits of a leader's Produce streams, by the rules of ``core/write/credit.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 from woodpecker.log.write.group_committer import QueueGrowth

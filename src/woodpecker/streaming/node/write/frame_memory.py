@@ -1,7 +1,5 @@
 """Holds memory for a producer's large frame, from before it is read until it has been handled."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

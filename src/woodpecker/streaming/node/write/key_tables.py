@@ -1,7 +1,5 @@
 """Keeps the tables of recent keys of a node's leaders within their part of its memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.streaming.core.batch_meta import BatchMeta

@@ -1,7 +1,5 @@
 """Measures the load on a pchannel. ``core/write/rates.py`` derives the produce rate from it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from woodpecker.streaming.core.write.rates import RateLoad

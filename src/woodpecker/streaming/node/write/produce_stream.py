@@ -1,7 +1,5 @@
 """The server side of a Produce stream."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable

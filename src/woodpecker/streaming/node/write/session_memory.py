@@ -1,7 +1,5 @@
 """Divides a node's memory for Kafka producers' sessions, by ``core/write/session_room.py``."""
 
-from __future__ import annotations
-
 from woodpecker.streaming.core.write.session_room import SESSION_BYTES, room_of_log
 
 

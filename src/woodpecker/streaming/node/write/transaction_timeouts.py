@@ -3,8 +3,6 @@
 ``Expiry`` decides when a transaction is due. The abort takes effect through a record in the log.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from woodpecker.base.runtime.runtime import Runtime

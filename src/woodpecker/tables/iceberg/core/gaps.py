@@ -1,7 +1,5 @@
 """Names the ways in which a table can differ from its channel, each of which is allowed singly."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 

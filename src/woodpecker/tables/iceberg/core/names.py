@@ -1,7 +1,5 @@
 """Names the subscription of a sink, and the columns for the fields of payloads."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

@@ -13,8 +13,6 @@
   its creation. A sink has a gap if compaction has removed a tombstone that it had yet to read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from enum import Enum, auto

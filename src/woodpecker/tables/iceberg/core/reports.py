@@ -3,8 +3,6 @@
 A report is the holder's name of the sink's subscription in partition 0. That text is a stored format.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal, cast
 

@@ -4,8 +4,6 @@ An entry is valid until the next one. Where one is missing, such a query would g
 earlier time, so Iceberg's specification drops all entries before it as well.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from woodpecker.tables.iceberg.core.upkeep import IcebergSnapshot, LogEntry, ancestors

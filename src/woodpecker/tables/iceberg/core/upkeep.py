@@ -1,7 +1,5 @@
 """Decides which snapshots expire and which manifests are merged, so that commits stay cheap."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple

@@ -15,8 +15,6 @@ at least as good. Before that, the pruning reads all that the oldest of them doe
 So if the removed backup could have been restored, that one can.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable
 from dataclasses import replace

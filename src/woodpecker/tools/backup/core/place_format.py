@@ -18,8 +18,6 @@ the frames of the log's export (``log/formats/export_file.py``), with these diff
 - The checksum in TAIL covers only the payloads in the recipe.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 

@@ -6,8 +6,6 @@ of the log. The last segment is fenced and ended as in a takeover. No segment id
 gap or a fork is reported instead of being skipped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import zip_longest

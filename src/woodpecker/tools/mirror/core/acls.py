@@ -3,8 +3,6 @@
 The copy allows nothing that the source denies, and changes nothing about a promoted topic.
 """
 
-from __future__ import annotations
-
 import shlex
 from bisect import bisect_left
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Picks the committed batches out of a Fetch response, without opening any of them."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 

@@ -5,8 +5,6 @@ misses the tombstone keeps that key for good. All times are those of the copier'
 producers choose timestamps.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from woodpecker.streaming.core.mirror.health import BEGUN, decode

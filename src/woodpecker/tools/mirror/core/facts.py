@@ -1,7 +1,5 @@
 """What is known about both clusters when the mirror decides whether topics are ready."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field
 from enum import Enum, auto

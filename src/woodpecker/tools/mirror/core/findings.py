@@ -1,7 +1,5 @@
 """What a check of the mirror can find, and how a user overrides a single finding."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -5,8 +5,6 @@ value, and neither side has a later message with its key, that later message was
 has expired.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 DIGEST_BYTES = 8

@@ -1,7 +1,5 @@
 """Parses the configuration file of a Kafka client, as Java or librdkafka would read it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

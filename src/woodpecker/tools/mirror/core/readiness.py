@@ -9,8 +9,6 @@ After a promotion, every group must read exactly what it would have read from th
   group has yet to begin on messages that compaction may have removed only here.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace

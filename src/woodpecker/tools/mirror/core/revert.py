@@ -4,8 +4,6 @@ Unless a finding is allowed, every group then reads from the source exactly what
 here, and the topics are complete mirrors again.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from dataclasses import field, replace

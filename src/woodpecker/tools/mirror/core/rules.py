@@ -1,7 +1,5 @@
 """Decides which topics are copied, when a copy must stop, and when it may be promoted."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 

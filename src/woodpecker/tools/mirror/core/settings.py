@@ -1,7 +1,5 @@
 """Chooses the settings that a mirrored topic gets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from woodpecker.base.lazy_dataclasses import dataclass

@@ -4,8 +4,6 @@ A broker that is starting or lagging can deny a topic, or report an end that is 
 problem only pauses its topic, until a later look finds the same kind of problem again.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from dataclasses import field

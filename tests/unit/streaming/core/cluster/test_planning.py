@@ -1,7 +1,5 @@
 """The forecast: sums that can be checked by hand, and how it moves with what is asked."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
