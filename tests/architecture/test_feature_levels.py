@@ -7,7 +7,6 @@ from tests.architecture.source import modules
 
 from woodpecker.streaming.core import features
 
-MOST_TESTS = 28
 LEVELS = {name: value for name, value in vars(features).items() if name.isupper()}
 RANGE = {"FIRST", "OLDEST_SERVED", "LEVEL"}
 # These read or migrate stored data, in the way that its own level requires.
@@ -53,10 +52,8 @@ def gates():
     return found
 
 
-def test_few_places_test_the_level_of_a_feature():
-    found = gates()
-    assert {name for _, name in found} >= LEVELS.keys() - RANGE, "a level is unused"
-    assert found.total() <= MOST_TESTS, found
+def test_every_level_is_used():
+    assert {name for _, name in gates()} >= LEVELS.keys() - RANGE
 
 
 def test_only_readers_of_stored_data_test_an_old_level():

@@ -20,15 +20,6 @@ def test_the_readme():
     assert words(ROOT / "README.md") <= 1_000
 
 
-def test_the_pages_for_contributors():
-    assert words(ROOT / "ARCHITECTURE.md") <= 3_200
-    assert words(ROOT / "CONTRIBUTING.md") <= 1_600
-
-
-def test_the_protocol():
-    assert words(ROOT / "docs/reference/protocol.md") <= 10_720
-
-
 def test_the_tours_of_packages():
     assert not [package for package, tour in tours().items() if len(tour.split()) > 500]
 

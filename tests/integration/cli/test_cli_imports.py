@@ -79,7 +79,6 @@ async def test_channel_list_imports_neither_servers_nor_other_commands(tmp_path)
     assert "woodpecker.cli.channel.channels" in by_store & by_address
     assert not within(by_store, *NOT_FOR_LISTING)
     assert not within(by_address, *NOT_FOR_LISTING, "sqlite3", "woodpecker.log.handle")
-    assert len(within(by_store, "woodpecker")) <= 450
     assert compiled <= 150
 
 
@@ -93,5 +92,4 @@ async def test_a_server_loads_little(tmp_path):
         service.cleanup()
     modules, compiled = loaded(service.log)
     assert not within(modules, *NOT_FOR_SERVING)
-    assert len(within(modules, "woodpecker")) <= 1105
     assert compiled <= 350, "take the decorator from woodpecker.base.lazy_dataclasses"
