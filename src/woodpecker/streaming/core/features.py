@@ -23,8 +23,8 @@
 =====  =======================================================================================
 
 A new store begins at the newest level, and the level is never lowered. This version serves stores from
-level 10 on, and raises an older one that far when it starts (``streaming/metadata/older_store.py``).
-The step to level 11 is left to a person, so that the release before can serve the store until then.
+level 11 on, and raises an older one that far when it starts (``streaming/metadata/older_store.py``).
+The step to level 12 is left to a person, so that the release before can serve the store until then.
 
 [C49] A leader records a level in its log before it writes any record of that level. An older version
 refuses unknown kinds and formats of records, but ignores new fields, and drops them when it rewrites
@@ -37,7 +37,7 @@ from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord
 
-FIRST, OLDEST_SERVED, LEVEL = 1, 10, 11
+FIRST, OLDEST_SERVED, LEVEL = 1, 11, 12
 
 # Stored data is read by the level that its log or store had when it was written.
 COUNTING = 2
