@@ -1,8 +1,8 @@
 """The public writer of a log.
 
-``append`` puts an entry in the ``AppendQueue``, which assigns its seq. The ``GroupCommitter`` packs a draft into a block, ``SegmentWriter.submit``
-makes it durable, and the future gets the seq. The rules are in ``core``: batcher, rolling,
-segment_life, producers, timestamps and outcomes.
+``append`` puts an entry in the ``AppendQueue``, which assigns its seq. The ``GroupCommitter`` packs
+a draft into a block, ``SegmentWriter.submit`` makes it durable, and the future gets the seq. The
+rules are in ``log/rules``: batcher, rolling, segment_life, producers, timestamps and outcomes.
 """
 
 import asyncio
