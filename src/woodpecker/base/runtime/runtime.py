@@ -31,7 +31,7 @@ class Runtime(Protocol):
         """Sleep; cancellation passes through."""
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        """Start a task owned by the caller, who must await or cancel it."""
+        """Start a task, which first runs after the caller yields. Only a ``Scope`` calls this."""
 
 
 class SystemRuntime:
@@ -56,4 +56,8 @@ class SystemRuntime:
         await asyncio.sleep(delay_ms / 1000)
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        return asyncio.get_running_loop().create_task(work, name=name)
+        loop = asyncio.get_running_loop()
+        if loop.get_task_factory() is None:  # older releases of uvloop refuse the argument below
+            return loop.create_task(work, name=name)
+        # The program's factory may start tasks eagerly, before their owner has registered them.
+        return loop.create_task(work, name=name, eager_start=False)
