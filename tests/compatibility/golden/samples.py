@@ -16,6 +16,7 @@ from tests.compatibility.golden import (
     journal_sample,
     mirror_samples,
     moved_group_samples,
+    owner_samples,
     part_samples,
     queue_samples,
     share_samples,
@@ -517,6 +518,16 @@ BINARY = [
         file="stream-hold-columns.v1",
         make=lambda: stream_samples.encode_columns(hold_samples.COLUMNS),
         value=hold_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-owner-checkpoint.v9",
+        make=lambda: encode_checkpoint(owner_samples.folded()),
+        value=owner_samples.folded(),
+    ),
+    Golden(
+        file="stream-owner-columns.v1",
+        make=lambda: stream_samples.encode_columns(owner_samples.COLUMNS),
+        value=owner_samples.COLUMNS,
     ),
     Golden(
         file="stream-condition-checkpoint.v8",

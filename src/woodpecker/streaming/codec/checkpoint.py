@@ -6,7 +6,7 @@ The format is the feature level of the log, up to 5, so that every release that 
 Format 1 ends before ``counted_from``, format 2 ends with ``kept``, format 3 with
 ``consumer_groups``, format 4 with ``share_groups``, and format 5 with ``ceded``. Format 6 is
 written only if ``promoted_copies`` has a row, format 7 only if ``growths`` has one, and format 8
-from the first term record at level 11 on.
+from the first term record at level 11 on. Format 9 is written only if a table of level 12 has a row.
 
 A full table has a million rows, which takes seconds. ``encoding`` and ``decoding`` therefore work
 in steps of a few milliseconds, and the event loop can do other things in between.
@@ -39,7 +39,7 @@ from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn.records import PendingOffset, Target
 
 MAGIC = b"WPSC"
-FORMAT = 8
+FORMAT = 9
 ROWS_A_STEP = 200
 LARGE_ROW_BYTES = 512 << 10  # the slices of a larger archive are decoded in several steps
 _SLICES_A_ROW = SLICES_A_STEP // ROWS_A_STEP
@@ -99,6 +99,8 @@ class _Fold(msgspec.Struct, array_like=True):
     releases: list[msgspec.Raw] = []
     writes_from: int = -1
     write_ends: list[msgspec.Raw] = []
+    owners: list[msgspec.Raw] = []
+    group_owners: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -130,6 +132,8 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "growths": msgspec.msgpack.Decoder(tuple[int, tuple[rows.GrowthCut, ...]]).decode,
     "holds": msgspec.msgpack.Decoder(tuple[tuple[int, Holder], Hold]).decode,
     "releases": msgspec.msgpack.Decoder(tuple[int, int]).decode,
+    "owners": msgspec.msgpack.Decoder(tuple[tuple[int, str], str]).decode,
+    "group_owners": msgspec.msgpack.Decoder(tuple[str, str]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 # The fields that each format stores.
@@ -141,7 +145,8 @@ _NAMES = {
     5: _FIELDS[:42],
     6: _FIELDS[:43],
     7: _FIELDS[:44],
-    8: _FIELDS,
+    8: _FIELDS[:48],
+    9: _FIELDS,
 }
 _decode = msgspec.msgpack.Decoder(_Fold).decode
 _encode = msgspec.msgpack.Encoder().encode
@@ -235,6 +240,8 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
 
 
 def _format_of(fold: Fold) -> int:
+    if fold.owners or fold.group_owners:
+        return 9
     if fold.writes_from >= 0 or fold.holds or fold.releases:
         return 8
     if fold.growths:

@@ -15,6 +15,7 @@ from woodpecker.streaming.core.queues.records import QueueRecord
 from woodpecker.streaming.core.splits.records import Cede, SharedBytes
 from woodpecker.streaming.core.subscriptions.records import SubscriptionRecord
 from woodpecker.streaming.core.tables.holds import ChangeHold
+from woodpecker.streaming.core.tables.owners import SetOwner
 from woodpecker.streaming.core.txn.records import TxnRecord
 
 NO_TXN = -1
@@ -275,6 +276,7 @@ Body = (
     | ShareRecord
     | SubscriptionRecord
     | ChangeHold
+    | SetOwner
     | Cede
     | SharedBytes
 )  # fmt: skip

@@ -38,7 +38,7 @@ from woodpecker.streaming.core.features import (
 )
 from woodpecker.streaming.core.groups.members import MemberRecord
 from woodpecker.streaming.core.groups.records import with_copies
-from woodpecker.streaming.core.groups.share import ShareRecord
+from woodpecker.streaming.core.groups.share import DeleteShareGroup, ShareRecord
 from woodpecker.streaming.core.offsets import (
     Offsets,
     counted,
@@ -46,11 +46,11 @@ from woodpecker.streaming.core.offsets import (
     follows,
     newest_of,
 )
-from woodpecker.streaming.core.queues.records import QueueRecord
+from woodpecker.streaming.core.queues.records import DeleteQueue, QueueRecord
 from woodpecker.streaming.core.splits.records import Cede, SharedBytes
 from woodpecker.streaming.core.splits.slots import Cession, child_for
 from woodpecker.streaming.core.steps import Steps, at_once
-from woodpecker.streaming.core.subscriptions.records import SubscriptionRecord
+from woodpecker.streaming.core.subscriptions.records import DeleteSubscription, SubscriptionRecord
 from woodpecker.streaming.core.tables.archive import (
     ArchiveTable,
     ObjectTable,
@@ -78,6 +78,7 @@ from woodpecker.streaming.core.tables.mirrors import (
     PromotedCopyTable,
     PromotionTable,
 )
+from woodpecker.streaming.core.tables.owners import GroupOwnerTable, OwnerTable, SetOwner
 from woodpecker.streaming.core.tables.participants import (
     AbortedTxnTable,
     ClosedTxn,
@@ -99,7 +100,7 @@ __all__ = ["Fold", "Mismatch", "Result", "Session", "Txn", "TxnOutcome", "Vchann
 SHARED_TABLES = ("sessions", "archive_objects")
 
 _GroupRecord = kinds.Commit | kinds.Rebalance | kinds.Forget
-_ConsumerRecord = QueueRecord | SubscriptionRecord | ShareRecord | ChangeHold
+_ConsumerRecord = QueueRecord | SubscriptionRecord | ShareRecord | ChangeHold | SetOwner
 
 
 class Mismatch(Corrupt):
@@ -166,6 +167,8 @@ class Fold:
     holds: HoldTable = field(default_factory=HoldTable)
     releases: ReleaseTable = field(default_factory=ReleaseTable)
     write_ends: WriteEndTable = field(default_factory=WriteEndTable)
+    owners: OwnerTable = field(default_factory=OwnerTable)
+    group_owners: GroupOwnerTable = field(default_factory=GroupOwnerTable)
 
     @property
     def low(self) -> int:
@@ -343,6 +346,8 @@ class Fold:
         has_moved = name in self.groups and not self.mirrored_groups.is_copy(name, self.groups)
         self.groups.apply(body, tick)
         self.consumer_groups.follow(body, self.groups)
+        if name not in self.groups and name not in self.share_groups:
+            self.group_owners.set(name, "")
         if has_moved and isinstance(body, kinds.MirroredCommit):
             self.groups[name] = with_copies(self.groups[name], body.offsets)
         else:
@@ -361,8 +366,21 @@ class Fold:
             self.subscriptions.apply(body, meta.end, self.vchannels)
         elif isinstance(body, ChangeHold):
             self.holds.apply(body, meta.seq, self.releases, self.vchannels)
+        elif isinstance(body, SetOwner):
+            self._set_owner(body)
         else:
             self.share_groups.apply(body)
+        if isinstance(body, (DeleteQueue, DeleteSubscription)):
+            self.owners.set((body.channel, body.name), "")
+        elif isinstance(body, DeleteShareGroup):
+            self.group_owners.set(body.group, "")
+
+    def _set_owner(self, body: SetOwner) -> None:
+        key = body.channel, body.name
+        if not body.channel:
+            self.group_owners.set(body.name, body.owner)
+        elif key in self.subscriptions or key in self.queues:
+            self.owners.set(key, body.owner)
 
     def _apply_txn(self, meta: BatchMeta, body: txn_records.TxnRecord, vcid: int) -> None:
         match body:
@@ -438,6 +456,7 @@ class Fold:
         self.queues.drop_channel(vcid)
         self.subscriptions.drop_channel(vcid)
         self.holds.drop_channel(vcid)
+        self.owners.drop_channel(vcid)
         self.releases.pop(vcid, None)
         self.uncopied.pop(vcid, None)
         self.archive_objects.drop_slices(self.archives.of(vcid).slices, tick)

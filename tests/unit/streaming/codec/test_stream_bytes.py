@@ -9,6 +9,7 @@ from tests.compatibility.golden import (
     growth_samples,
     hold_samples,
     mirror_samples,
+    owner_samples,
     queue_samples,
     share_samples,
     split_samples,
@@ -120,6 +121,7 @@ COLUMNS = [
     *split_samples.COLUMNS,
     *growth_samples.COLUMNS,
     *hold_samples.COLUMNS,
+    *owner_samples.COLUMNS,
 ]
 
 

@@ -161,6 +161,9 @@ def add_partition(
     for key in source.subscriptions.keys_of(old):
         if key[1] not in without:
             fold.subscriptions.put((vcid, key[1]), source.subscriptions[key])
+    for _, name in source.owners.keys_of(old):
+        if name not in without:
+            fold.owners.put((vcid, name), source.owners[old, name])
     if source_of(topic.attributes) is not None:
         fold.mirrors[vcid] = source.mirrors.get(old, LastCopy())
     elif former_source_of(topic.attributes) is not None and old in source.promotions:
