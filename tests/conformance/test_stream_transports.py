@@ -9,11 +9,13 @@ import pytest
 from tests.kit.conformance import stream_samples as samples
 from tests.kit.conformance import work_samples
 from tests.kit.conformance.stream_transport import StreamTransportSuite
+from tests.kit.requests import requests_of
 from tests.kit.servers.certificates import make_certificates
 
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.base.security.credentials import Access
-from woodpecker.streaming import frames, ports, work_frames
+from woodpecker.streaming import frames, work_frames
+from woodpecker.streaming.requests.base import Service
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_server import GrpcServer
@@ -128,5 +130,5 @@ def test_there_is_a_sample_of_every_frame_and_request():
         (frames.DiscoverDown, samples.DISCOVER_DOWN),
     ):
         assert {type(frame) for frame in given} == set(typing.get_args(union))
-    known = {*ports.HANDLER_REQUESTS, *ports.MANAGER_REQUESTS, *ports.ASSIGNMENT_REQUESTS}
+    known = set(requests_of(Service.HANDLER, Service.MANAGER, Service.COORDINATOR))
     assert {type(request) for request, _ in samples.EXCHANGES} == known

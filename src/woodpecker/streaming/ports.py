@@ -4,24 +4,13 @@ A server serves objects that implement some of ``AssignmentServer``, ``HandlerSe
 one process may serve all at one address.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
-from typing import Any, Protocol, runtime_checkable
+from typing import Protocol, runtime_checkable
 
-from woodpecker.streaming import frames, requests, work_frames
+from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.requests import Request
-from woodpecker.streaming.requests import backup as backup_requests
-from woodpecker.streaming.requests import broadcasts as broadcast_requests
-from woodpecker.streaming.requests import holds as hold_requests
-from woodpecker.streaming.requests import mirror as mirror_requests
-from woodpecker.streaming.requests import modes as mode_requests
-from woodpecker.streaming.requests import parts as part_requests
-from woodpecker.streaming.requests import replicas as replica_requests
-from woodpecker.streaming.requests import retention as retention_requests
-from woodpecker.streaming.requests import splits as split_requests
-from woodpecker.streaming.requests.adoption import AdoptSnapshots
-from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 
 CONNECTION: ContextVar[str] = ContextVar("connection", default="")
 """Names the gRPC connection on which the current request arrived, or is ""."""
@@ -155,7 +144,7 @@ class HandlerServer(Protocol):
         """Serve one Work stream until it ends."""
 
     async def handle[Reply](self, request: Request[Reply]) -> Reply:
-        """Unary requests of the HandlerService."""
+        """Answer a request of ``Service.HANDLER``."""
 
 
 @runtime_checkable
@@ -163,7 +152,7 @@ class PartServer(Protocol):
     """A ``HandlerServer`` that limits the memory of the parts of snapshots."""
 
     def part_memory(self) -> AbstractAsyncContextManager[None]:
-        """Wait in turn for the memory of one of ``PART_REQUESTS``, and hold it during the block."""
+        """Wait in turn for the memory of a ``PutPart`` or ``GetPart``, and hold it during the block."""
 
 
 class ManagerServer(Protocol):
@@ -173,7 +162,7 @@ class ManagerServer(Protocol):
         """Serve one Status stream until it ends."""
 
     async def manage[Reply](self, request: Request[Reply]) -> Reply:
-        """Answer one of ``MANAGER_REQUESTS``."""
+        """Answer a request of ``Service.MANAGER``."""
 
 
 class AssignmentServer(Protocol):
@@ -183,89 +172,4 @@ class AssignmentServer(Protocol):
         """Serve one Discover stream until it ends."""
 
     async def assign[Reply](self, request: Request[Reply]) -> Reply:
-        """Unary requests of AssignmentService and BroadcastService."""
-
-
-PART_REQUESTS: Sequence[type[Request[Any]]] = (part_requests.PutPart, part_requests.GetPart)
-HANDLER_REQUESTS: Sequence[type[Request[Any]]] = (
-    requests.GetReadPoint,
-    requests.GetReadPoints,
-    requests.DescribeTransaction,
-    work_frames.OpenShared,
-    requests.OpenCursor,
-    requests.CommitCursor,
-    requests.ListCursors,
-    requests.DeleteCursor,
-    requests.GetCommitted,
-    hold_requests.CheckPositions,
-    requests.ListQueues,
-    requests.CreateQueue,
-    requests.ChangeQueue,
-    requests.ResetQueue,
-    requests.RemoveQueue,
-    mirror_requests.DescribeMirrored,
-    mirror_requests.AppendMirrored,
-    mirror_requests.CommitMirrored,
-    mirror_requests.ListCopiedGroups,
-    *PART_REQUESTS,
-)
-MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
-    requests.Assign,
-    requests.Release,
-    requests.AppendControl,
-    requests.Roll,
-    requests.VerifyTxn,
-    requests.WriteTxnMarkers,
-    requests.FindTxn,
-    ConfigureShareGroup,
-    ListEnds,
-    mirror_requests.PromotePartitions,
-    mirror_requests.RevertPartitions,
-    split_requests.SplitLog,
-    replica_requests.MeasureBacklog,
-    backup_requests.PauseLog,
-    backup_requests.RestoreGroup,
-    backup_requests.RestoreShareGroup,
-    hold_requests.ListHolds,
-    hold_requests.SetHold,
-)
-ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
-    requests.Locate,
-    requests.CreateChannel,
-    requests.ChangeChannel,
-    requests.DeleteChannel,
-    requests.ListChannels,
-    requests.SyncCatalog,
-    requests.ScopeSubscription,
-    requests.DescribeCluster,
-    requests.Move,
-    requests.Freeze,
-    requests.Drain,
-    requests.SetPolicy,
-    requests.AddPchannels,
-    split_requests.Rebalance,
-    retention_requests.GetDefaultRetention,
-    retention_requests.SetDefaultRetention,
-    mode_requests.CheckMode,
-    backup_requests.BeginRestore,
-    backup_requests.FinishRestore,
-    requests.Broadcast,
-    requests.GetBroadcast,
-    requests.ListBroadcasts,
-    requests.ResumeBroadcast,
-    broadcast_requests.SendBroadcast,
-    broadcast_requests.CheckBroadcast,
-    mirror_requests.PromoteMirror,
-    mirror_requests.RevertMirror,
-    replica_requests.RegisterReplica,
-    replica_requests.BeginLoad,
-    replica_requests.EndLoad,
-    replica_requests.ReportDamage,
-    replica_requests.BeginSave,
-    replica_requests.FinishSave,
-    replica_requests.AbortSave,
-    replica_requests.ReportReplicas,
-    replica_requests.DescribeReplicas,
-    replica_requests.DeleteReplica,
-    AdoptSnapshots,
-)
+        """Answer a request of ``Service.COORDINATOR``."""

@@ -9,11 +9,12 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import ANYTHING, Start, Where
 from woodpecker.streaming.frames import Close, Closed, Messages, Moved
-from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests.base import Request, Service, declare
 
 # The ``Refusal.reason`` of a NOT_FOUND that concerns the dead-letter channel. Its message says so too.
 NO_DEAD_LETTER_CHANNEL = "no dead-letter channel"
@@ -21,6 +22,7 @@ NO_DEAD_LETTER_CHANNEL = "no dead-letter channel"
 MAY_NOT_ALTER = "may not alter subscription"
 
 
+@declare(Service.HANDLER, needs=Action.USE_SUBSCRIPTION, subscription="name")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenShared(Request["SharedState"]):
     """Creates a shared subscription in one partition, or changes its settings.

@@ -5,8 +5,8 @@ from datetime import UTC, datetime
 
 import woodpecker as wp
 from woodpecker.cli.cluster.audit import events, note
-from woodpecker.streaming.auth.requests import _act_of
 from woodpecker.streaming.requests import SetPolicy
+from woodpecker.streaming.requests.base import DECLARED
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
@@ -20,8 +20,9 @@ async def test_commands_that_run_at_once_are_all_recorded():
 
 
 def test_the_trail_says_which_policy_was_set():
-    assert _act_of(SetPolicy(balance=False)) == "set policy --no-balance --expected-nodes 0"
-    assert _act_of(SetPolicy(expected_nodes=2)) == "set policy --balance --expected-nodes 2"
+    text_of = DECLARED[SetPolicy].audit_text
+    assert text_of(SetPolicy(balance=False)) == "set policy --no-balance --expected-nodes 0"
+    assert text_of(SetPolicy(expected_nodes=2)) == "set policy --balance --expected-nodes 2"
 
 
 def test_every_rule_that_matches_nobody_gets_a_warning(cli, monkeypatch):

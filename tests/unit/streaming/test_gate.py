@@ -1,16 +1,20 @@
 """What a user gets by each request of the service."""
 
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
+from tests.kit.requests import requests_of
 
 from woodpecker.base.security.keyring import Keyring
-from woodpecker.streaming import ports, requests
+from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
-from woodpecker.streaming.auth.requests import JUDGED_THERE, ask_as
+from woodpecker.streaming.auth.requests import ask_as
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import MEMBER, Rules, Who
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.requests.base import DECLARED, Service, declare
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.replicas import ReplicaRef, ReplicaReport, ReportReplicas
@@ -66,14 +70,13 @@ def made(kind: type[Any]) -> Any:
 
 @pytest.mark.parametrize(
     "kind",
-    [*ports.ASSIGNMENT_REQUESTS, *ports.MANAGER_REQUESTS],
+    requests_of(Service.COORDINATOR, Service.MANAGER),
     ids=lambda kind: kind.__name__,
 )
 @on_virtual_time
 async def test_no_request_tells_or_does_what_was_not_granted(kind: type[Any]) -> None:
     """A request that is new passes only when somebody has said who may ask it."""
     authorizer = authorizer_with("a.*")
-    assert kind not in JUDGED_THERE
     try:
         found = await ask(authorizer, made(kind))
     except Refused as error:
@@ -83,6 +86,28 @@ async def test_no_request_tells_or_does_what_was_not_granted(kind: type[Any]) ->
         assert kind in (*asked, CheckMode, CheckBroadcast, ReportReplicas)
         assert "b." not in str(found)
     assert await ask(authorizer, made(kind), MEMBER)
+
+
+@on_virtual_time
+async def test_a_request_is_refused_until_it_declares_what_it_needs() -> None:
+    @dataclass(frozen=True)
+    class Paint(requests.Request[str]):
+        channel: str
+
+    async def refusal(request: Paint, who: Who = ANN) -> ErrorCode:
+        with pytest.raises(Refused) as refused:
+            await ask(authorizer_with("a.*"), request, who)
+        return refused.value.refusal.kind
+
+    assert await refusal(Paint("a.x")) is await refusal(Paint("a.x"), MEMBER) is ErrorCode.INVALID
+    try:
+        declare(Service.COORDINATOR, needs=Action.DELETE)(Paint)
+        assert await refusal(Paint("a.x")) is ErrorCode.DENIED, "it names no channel"
+        declare(Service.COORDINATOR, needs=Action.DELETE, channel="channel")(Paint)
+        assert await ask(authorizer_with("a.*"), Paint("a.x")) == "done"
+        assert await refusal(Paint("b.x")) is ErrorCode.NOT_FOUND
+    finally:
+        del DECLARED[Paint]
 
 
 @on_virtual_time

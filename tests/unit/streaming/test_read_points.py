@@ -17,6 +17,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.node import read_points as serving
 from woodpecker.streaming.node.read.consume_stream import ConsumeStream
 from woodpecker.streaming.requests import GetReadPoint, GetReadPoints, Locate, Move
+from woodpecker.streaming.requests.base import DECLARED
 from woodpecker.streaming.transport import services
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -183,8 +184,7 @@ def test_it_covers_partitions_whose_announcement_is_late(reader_of, monkeypatch)
 async def test_a_member_that_lacks_the_request_is_asked_for_each_partition(
     reader_of, asked, monkeypatch
 ):
-    older = [kind for kind in services.HANDLER_REQUESTS if kind is not GetReadPoints]
-    monkeypatch.setattr(services, "HANDLER_REQUESTS", older)
+    monkeypatch.delitem(DECLARED, GetReadPoints)
     async with database(3) as db, reader_of(db.rows) as (reader, seen):
         await write(db.rows, 0, 1, 2)
         asked.clear()

@@ -8,7 +8,8 @@ which grant (``streaming/core/access/grants.py``) allow each action. The protoco
 - Kafka's requests are checked in ``kafka/api/login.py`` for topics, and in
   ``kafka/api/group_access.py`` for groups. The handlers that list groups and ACLs filter their own
   results.
-- gRPC requests that name a channel, or concern the whole service, are checked in ``requests.py``.
+- gRPC requests declare their actions (``streaming/requests/base.py``). Those that name a channel,
+  or concern the whole service, are checked in ``requests.py``.
 - Those that name a channel by number, as batches and consumers do, are checked in
   ``streaming/node/channel_authorizer.py``.
 - HTTP requests are checked in ``server/console/login.py``.

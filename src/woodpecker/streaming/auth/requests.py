@@ -1,23 +1,25 @@
 """Authorizes the requests that name channels, and the requests of operators.
 
-Every unary request that a process serves passes through here first. Requests about one pchannel
-identify channels by number, so the node that serves the pchannel authorizes those
-(``node/channel_authorizer.py``).
+Every unary request that a process serves passes through here first, and is checked as it declares
+(``requests/base.py``). The handler's requests identify channels by number, so the node that serves
+the pchannel authorizes those (``node/channel_authorizer.py``).
 """
 
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 from typing import Any, cast
 
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal, outdated, unread
 from woodpecker.streaming.auth.channel_quotas import Adding, Ask
 from woodpecker.streaming.auth.denials import explain
-from woodpecker.streaming.auth.replicas import AboutReplicas, OfOneReplica, ask_about_replicas
+from woodpecker.streaming.auth.replicas import describe_visible, readable_reports
+from woodpecker.streaming.core.access.acls import Resource
 from woodpecker.streaming.core.access.grants import Grant, Right
 from woodpecker.streaming.core.access.names import producer_prefix
-from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.access.permissions import NEEDS, Action
 from woodpecker.streaming.core.channels.modes import asked_mode
 from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX, POLICY, PREFIX
 from woodpecker.streaming.core.channels.topic_policy import policy_of
@@ -26,63 +28,18 @@ from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
 from woodpecker.streaming.core.queues.dead_letters import named_channels
 from woodpecker.streaming.core.records import topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
-from woodpecker.streaming.requests.backup import FinishRestore
-from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
-from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
-from woodpecker.streaming.requests.modes import CheckMode
-from woodpecker.streaming.requests.replicas import DeleteReplica, FinishSave, ReportDamage
-from woodpecker.streaming.requests.retention import (
-    GetDefaultRetention,
-    SetDefaultRetention,
+from woodpecker.streaming.requests.adoption import AdoptSnapshots
+from woodpecker.streaming.requests.base import Service, declaration_of, members_only
+from woodpecker.streaming.requests.broadcasts import SendBroadcast
+from woodpecker.streaming.requests.replicas import (
+    DescribeReplicas,
+    ReplicaRef,
+    ReportReplicas,
 )
-from woodpecker.streaming.requests.splits import Rebalance, RebalancePlan
-
-_OF_OPERATORS = (
-    requests.DescribeCluster,
-    requests.Move,
-    requests.Freeze,
-    requests.Drain,
-    requests.SetPolicy,
-    requests.AddPchannels,
-    Rebalance,
-    requests.ListBroadcasts,
-    requests.ResumeBroadcast,
-    GetDefaultRetention,
-    SetDefaultRetention,
-)
-
+from woodpecker.streaming.requests.splits import RebalancePlan
 
 _NAMES = ("name", "node", "pchannel")  # the fields that name the subject of a request
-JUDGED_THERE = (*HANDLER_REQUESTS, requests.Prove)
-"""Requests that are not authorized here.
-
-The node that serves them does it (``node/channel_authorizer.py``). ``Prove`` needs no permission,
-because anyone with access to the same store may know its result.
-"""
-
-
-ACTS: dict[type[Request[Any]], str] = {
-    requests.CreateChannel: "create channel",
-    requests.ChangeChannel: "change channel",
-    requests.DeleteChannel: "delete channel",
-    DeleteReplica: "delete replica",
-    FinishSave: "save replica",
-    ReportDamage: "report a damaged snapshot of replica",
-    FinishRestore: "restore channel",
-    PromoteMirror: "promote mirror",
-    RevertMirror: "revert mirror",
-    requests.Move: "move pchannel",
-    requests.Freeze: "freeze node",
-    requests.Drain: "drain node",
-    requests.SetPolicy: "set policy",
-    requests.AddPchannels: "add pchannels",
-    Rebalance: "rebalance",
-    requests.ResumeBroadcast: "resume broadcast",
-    SetDefaultRetention: "set default retention",
-}
-"""The requests that the audit log records when they succeed, and the words that it uses."""
 
 
 async def ask_as(
@@ -96,10 +53,9 @@ async def ask_as(
         raise Refused(unread())
     if authorizer.must_wait(principal):
         raise Refused(outdated())
-    kind = type(request)
-    about = next((str(getattr(request, a)) for a in _NAMES if getattr(request, a, "")), "")
-    if isinstance(request, OfOneReplica):
-        about = f"{request.replica.name[:200]} of {request.replica.channel[:300]}"
+    declared, about = declaration_of(request), _subject_of(request)
+    # A node records its own successes, because only it knows the names of their channels.
+    act = declared.audit_text(request) if declared.service is Service.COORDINATOR else ""
     if isinstance(request, Adding):
         # Quotas come after permissions, so that a refusal reveals nothing about hidden names.
         ask = partial(_within_quotas, authorizer, ask)
@@ -108,11 +64,11 @@ async def ask_as(
     except Refused as error:
         is_hidden = error.refusal.kind is ErrorCode.NOT_FOUND and not principal.who.is_member
         if is_hidden or error.refusal.kind is ErrorCode.DENIED:
-            what = _act_of(request)
+            what = act or type(request).__name__
             authorizer.note(what, about, principal=principal, refused=str(error))
         raise
-    if kind in ACTS and not (isinstance(request, Rebalance | RevertMirror) and request.dry_run):
-        authorizer.note(_act_of(request), about, principal=principal)
+    if act and not getattr(request, "dry_run", False):
+        authorizer.note(act, about, principal=principal)
     if isinstance(request, requests.CreateChannel) and (mode := asked_mode(request.attributes)):
         authorizer.note(f"choose mode {mode[:20]} for", about, principal=principal)
     if principal.who.is_member or authorizer.is_open:
@@ -120,15 +76,10 @@ async def ask_as(
     return _visible_part(authorizer, principal, reply)
 
 
-def _act_of(request: Request[Any]) -> str:
-    if isinstance(request, requests.Drain) and not request.draining:
-        return "cancel drain of node"
-    if isinstance(request, requests.Freeze) and not request.frozen:
-        return "unfreeze node"
-    if isinstance(request, requests.SetPolicy):
-        balance = "--balance" if request.balance else "--no-balance"
-        return f"set policy {balance} --expected-nodes {request.expected_nodes}"
-    return ACTS.get(type(request), type(request).__name__)
+def _subject_of(request: Request[Any]) -> str:
+    if isinstance(replica := getattr(request, "replica", None), ReplicaRef):
+        return f"{replica.name[:200]} of {replica.channel[:300]}"
+    return next((str(getattr(request, a)) for a in _NAMES if getattr(request, a, "")), "")
 
 
 def without_settings(channel: requests.Channel, *, may_write: bool = False) -> requests.Channel:
@@ -177,22 +128,15 @@ async def _ask_as(
     # These callers may do everything.
     if principal.who.is_member or authorizer.is_open:
         return await ask(request)
-    if isinstance(request, AboutReplicas):
-        check = partial(_check, authorizer, ask=ask)
-        return await ask_about_replicas(authorizer, request, ask, check)
     return await _ask_as_user(authorizer, principal, request, ask)
 
 
 async def _ask_as_user(
     authorizer: Authorizer, principal: Principal, request: Request[Any], ask: Ask
 ) -> Any:  # noqa: ANN401  the request's reply
+    """Check a request whose contents decide what it needs, or else check what it declares."""
+    check = partial(_check, authorizer, ask=ask)
     match request:
-        case _ if isinstance(request, _OF_OPERATORS):
-            authorizer.check(
-                Action.CONFIGURE_CLUSTER
-                if isinstance(request, SetDefaultRetention)
-                else Action.OPERATE
-            )
         case requests.Locate():
             found = await ask(request)
             return replace(found, channels=_seen(authorizer, found.channels))
@@ -200,33 +144,46 @@ async def _ask_as_user(
             return await _list(authorizer, principal, request, ask)
         case requests.CreateChannel():
             return await _create(authorizer, request, ask)
-        case (
-            requests.ChangeChannel()
-            | requests.DeleteChannel()
-            | requests.ScopeSubscription()
-            | PromoteMirror()
-            | RevertMirror()
-        ):
-            await _check_change(authorizer, request, ask)
-        case requests.Broadcast(targets=targets):
-            for name in targets:
-                await _check_target(authorizer, name, ask)
-            _check_properties(authorizer, request)
+        case requests.ChangeChannel(name=name, partitions=int(count)):
+            await check(Action.ADD_PARTITIONS, name)
+            if request != requests.ChangeChannel(name=name, partitions=count, vcid=request.vcid):
+                await _check_declared(authorizer, request, ask)
+        case requests.Broadcast():
+            await _check_broadcast(authorizer, request, ask)
             return await _of_own_broadcast(principal, request, ask)
         case requests.GetBroadcast():
             return await _of_own_broadcast(principal, request, ask)
-        case requests.AppendControl(kind="vc-trim") | CheckMode() | CheckBroadcast():
-            # The node authorizes a trim too, and every user may ask these two questions.
-            pass
-        case _ if type(request) not in JUDGED_THERE:
-            raise members_only()
+        case ReportReplicas():
+            request = await readable_reports(request, check)
+        case DescribeReplicas():
+            return await describe_visible(authorizer, request, ask, check)
+        case AdoptSnapshots(has_heads=False):
+            # Without heads, the service adopts only what it would adopt by itself.
+            await check(Action.READ, request.replica.channel)
+        case requests.AppendControl(kind="vc-trim"):
+            pass  # the node authorizes it
+        case _:
+            await _check_declared(authorizer, request, ask)
     return await ask(request)
 
 
-def members_only() -> Refused:
-    """Return the error for a request that only processes of the cluster may send."""
-    text = "only processes that have this cluster's secret may send this request"
-    return Refused(Refusal(kind=ErrorCode.DENIED, message=text))
+async def _check_declared(authorizer: Authorizer, request: Request[Any], ask: Ask) -> None:
+    """Check the actions that a request declares, unless its node does that. Raises: Refused."""
+    declared = declaration_of(request)
+    actions = declared.actions
+    if declared.service is Service.HANDLER:
+        return
+    channel = attrgetter(declared.channel)(request) if declared.channel else ""
+    for action in actions:
+        match NEEDS[action].resource:
+            case Resource.CLUSTER:
+                authorizer.check(action)
+            case Resource.TOPIC if declared.channel:
+                await _check(authorizer, action, channel, ask)
+            case Resource.GROUP if declared.channel and declared.subscription:
+                authorizer.check(action, getattr(request, declared.subscription), channel)
+            case _:
+                raise members_only()  # it does not say what the action applies to
 
 
 def own_name(principal: Principal, name: str) -> str:
@@ -245,32 +202,6 @@ async def _within_quotas(authorizer: Authorizer, ask: Ask, request: Request[Any]
     if rules is not None and isinstance(request, Adding):
         return await authorizer.channel_quotas.run(rules, request, ask)
     return await ask(request)
-
-
-async def _check_change(
-    authorizer: Authorizer,
-    request: requests.ChangeChannel
-    | requests.DeleteChannel
-    | requests.ScopeSubscription
-    | PromoteMirror
-    | RevertMirror,
-    ask: Ask,
-) -> None:
-    name = request.name
-    match request:
-        case requests.DeleteChannel():
-            await _check(authorizer, Action.DELETE, name, ask)
-        case requests.ScopeSubscription():
-            await _check(authorizer, Action.READ, name, ask)
-            authorizer.check(Action.USE_SUBSCRIPTION, request.subscription, name)
-        case PromoteMirror() | RevertMirror():
-            await _check(authorizer, Action.CONFIGURE, name, ask)
-        case requests.ChangeChannel(partitions=count):
-            if count is not None:
-                await _check(authorizer, Action.ADD_PARTITIONS, name, ask)
-            growth = requests.ChangeChannel(name=name, partitions=count, vcid=request.vcid)
-            if count is None or request != growth:
-                await _check(authorizer, Action.CONFIGURE, name, ask)
 
 
 async def _check(authorizer: Authorizer, action: Action, name: str, ask: Ask) -> None:
@@ -293,7 +224,9 @@ async def _check_target(authorizer: Authorizer, name: str, ask: Ask) -> None:
         await _check(authorizer, Action.WRITE, name, ask)
 
 
-def _check_properties(authorizer: Authorizer, request: requests.Broadcast) -> None:
+async def _check_broadcast(authorizer: Authorizer, request: requests.Broadcast, ask: Ask) -> None:
+    for name in request.targets:
+        await _check_target(authorizer, name, ask)
     if isinstance(request, SendBroadcast) and (
         refusal := authorizer.forgery(named_channels([request.properties]), PRINCIPAL.get())
     ):

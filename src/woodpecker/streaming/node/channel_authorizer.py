@@ -11,15 +11,14 @@ from typing import Any
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
-from woodpecker.streaming.auth.requests import members_only
-from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.access.acls import Resource
+from woodpecker.streaming.core.access.permissions import NEEDS, Action
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.requests import Request
-from woodpecker.streaming.requests.holds import CheckPositions
-from woodpecker.streaming.work_frames import OpenShared
+from woodpecker.streaming.requests.base import declaration_of, members_only
 
 _KNOWN_TOPICS = 100_000
 _NOT_LOOKED_UP = Refusal(
@@ -142,48 +141,42 @@ class ChannelAuthorizer:
         """
         if self.is_member:
             return
-        refusal = None
         match request:
             case requests.GetReadPoint(vcid=vcid):
                 refusal = self.problem(Action.READ, fold, vcid)
                 if refusal is not None and refusal.kind is ErrorCode.DENIED:
                     # A principal that can see the channel, such as a writer, may ask for its end.
                     refusal = None
-            case CheckPositions(vcid=vcid):
-                refusal = self.problem(Action.READ, fold, vcid)
-            case requests.ListCursors(vcid=vcid):
-                refusal = (
-                    self.problem(Action.READ, fold, vcid)
-                    if vcid
-                    else self._authorizer.refusal(Action.OPERATE, "", self.principal)
-                )
+            case requests.ListCursors(vcid=0):
+                refusal = self._authorizer.refusal(Action.OPERATE, "", self.principal)
             case requests.AppendControl(kind="vc-trim", vcid=vcid):
                 refusal = self.problem(Action.TRIM, fold, vcid)
             case requests.CommitCursor(cursor=name, vcid=vcid, reset=True):
                 refusal = self.subscription_problem(Action.RESET_SUBSCRIPTION, fold, vcid, name)
-            case (
-                OpenShared(name=name, vcid=vcid)
-                | requests.OpenCursor(cursor=name, vcid=vcid)
-                | requests.CommitCursor(cursor=name, vcid=vcid)
-            ):
-                refusal = self.subscription_problem(Action.USE_SUBSCRIPTION, fold, vcid, name)
-            case requests.DeleteCursor(cursor=name, vcid=vcid):
-                refusal = self.subscription_problem(Action.DELETE_SUBSCRIPTION, fold, vcid, name)
             case _:
-                raise members_only()
+                refusal = self._declared_problem(request, fold)
         if refusal is not None:
             raise Refused(refusal)
 
+    def _declared_problem(self, request: Request[Any], fold: Fold) -> Refusal | None:
+        declared, vcid = declaration_of(request), getattr(request, "vcid", None)
+        for action in declared.actions:
+            match NEEDS[action].resource:
+                case Resource.CLUSTER:
+                    refusal = self._authorizer.refusal(action, "", self.principal)
+                case Resource.TOPIC if vcid is not None:
+                    refusal = self.problem(action, fold, vcid)
+                case Resource.GROUP if vcid is not None and declared.subscription:
+                    name = getattr(request, declared.subscription)
+                    refusal = self.subscription_problem(action, fold, vcid, name)
+                case _:
+                    raise members_only()  # it does not say what the action applies to
+            if refusal is not None:
+                return refusal
+        return None
+
     def note_done(self, request: Request[Any], fold: Fold) -> None:
-        """Add a successful request to the audit log if it drops messages or a cursor position."""
-        match request:
-            case requests.AppendControl(kind="vc-trim", vcid=vcid) if request.trim_before:
-                what = "trim channel"
-            case requests.CommitCursor(reset=True, vcid=vcid):
-                what = f"reset subscription {request.cursor} of"
-            case requests.DeleteCursor(vcid=vcid):
-                what = f"delete subscription {request.cursor} of"
-            case _:
-                return
-        if vcid in fold.vchannels:
-            self._authorizer.note(what, fold.vchannels[vcid].name, principal=self.principal)
+        """Add a successful request to the audit log, if it declares words for that."""
+        what = declaration_of(request).audit_text(request)
+        if what and (channel := fold.vchannels.get(getattr(request, "vcid", 0))) is not None:
+            self._authorizer.note(what, channel.name, principal=self.principal)

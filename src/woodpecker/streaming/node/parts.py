@@ -21,7 +21,6 @@ from woodpecker.streaming.auth.authorizer import PRINCIPAL
 from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.codec.replicas import decode_replica
 from woodpecker.streaming.core.access.grants import quotas_of
-from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.quotas import QUOTA, Bucket, read_wait_ms
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.replicas import names
@@ -33,8 +32,8 @@ from woodpecker.streaming.core.replicas.records import (
 )
 from woodpecker.streaming.node.leader import NodeContext
 from woodpecker.streaming.requests import Channel
+from woodpecker.streaming.requests.base import declaration_of
 from woodpecker.streaming.requests.parts import GetPart, PartData, PartStored, PutPart
-from woodpecker.streaming.requests.replicas import ReplicaRef
 
 KNOWN_REPLICAS = 1_000
 MOST_CONFIRMING = 64
@@ -84,7 +83,7 @@ class Parts:
             await task
 
     async def _put(self, request: PutPart) -> PartStored:
-        channel, key = await self._authorize(Action.MANAGE_REPLICAS, request.replica)
+        channel, key = await self._authorize(request)
         if not 0 < (size_bytes := len(request.data)) <= OBJECT_BYTES:
             raise _refused(ErrorCode.INVALID, f"a part must have 1 to {OBJECT_BYTES} bytes")
         known, now_ms = self._known.get(key), self._context.runtime.monotonic_ms()
@@ -105,7 +104,7 @@ class Parts:
         return PartStored()
 
     async def _get(self, request: GetPart) -> PartData:
-        channel, key = await self._authorize(Action.READ, request.replica)
+        channel, key = await self._authorize(request)
         if not (0 <= request.start < 1 << 40 and 0 < request.length <= OBJECT_BYTES):
             raise _refused(ErrorCode.INVALID, f"a read must have 1 to {OBJECT_BYTES} bytes")
         check_name(request.part, "part")
@@ -130,10 +129,11 @@ class Parts:
             return None
         return LogPlace(env, manifest.name, manifest.log_id, folder.prefix, manifest=manifest)
 
-    async def _authorize(self, action: Action, ref: ReplicaRef) -> tuple[Channel, _Key]:
-        catalog, first = self._context.catalog, None
+    async def _authorize(self, request: PutPart | GetPart) -> tuple[Channel, _Key]:
+        catalog, first, ref = self._context.catalog, None, request.replica
         channel = await catalog.find(ref.channel, lambda known: ref.vcid in (0, known.vcid))
-        self._context.authorizer.check(action, ref.channel, channel.topic if channel else "")
+        for action in declaration_of(request).actions:
+            self._context.authorizer.check(action, ref.channel, channel.topic if channel else "")
         if channel is not None and ref.vcid in (0, channel.vcid):
             is_current = catalog.has(channel.vcid, channel.name)
             first = (

@@ -18,7 +18,6 @@ from woodpecker.log.rules.snapshot_parts import OBJECT_BYTES
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
-from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.archive.pacing import most_uploads
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
@@ -93,6 +92,7 @@ from woodpecker.streaming.ports import Dialer, PublicStream, ReservingStream, St
 from woodpecker.streaming.reachability import LinkProbe
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, RestoreShareGroup
+from woodpecker.streaming.requests.base import members_only
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.requests.holds import CheckPositions, ListHolds, SetHold
 from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroups, PartitionRequest

@@ -2,7 +2,8 @@
 
 A request that cannot be done raises ``Refused``.
 
-Each module has the requests of one subject. The names below are also offered here.
+Each module has the requests of one subject, and ``base.py`` says how they are declared.
+The names below are also offered here, but a new request need not be.
 """
 
 from woodpecker.streaming.requests.base import Done, Request

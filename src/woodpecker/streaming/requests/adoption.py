@@ -3,8 +3,9 @@
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.replicas.records import SnapshotHead
-from woodpecker.streaming.requests.base import Request
+from woodpecker.streaming.requests.base import Request, Service, declare
 from woodpecker.streaming.requests.replicas import ReplicaRef
 
 
@@ -16,6 +17,7 @@ class AdoptionStep:
     needs_fence: bool = False
 
 
+@declare(Service.COORDINATOR, needs=Action.MANAGE_REPLICAS, channel="replica.channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdoptSnapshots(Request[AdoptionStep]):
     """Says that a log has a list of 0.6.0 for a replica. It needs ``manage`` only with ``has_heads``.

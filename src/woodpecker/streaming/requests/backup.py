@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.requests import Channel, Done, Request
+from woodpecker.streaming.requests.base import Callers, Service, declare
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -13,6 +14,7 @@ class ConfirmedEnd:
     seq: int
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PauseLog(Request[ConfirmedEnd]):
     """Has a leader hold back its confirmations for at most ``pause_ms`` [C224].
@@ -31,6 +33,7 @@ class RestoreBegun:
     vcid: int
 
 
+@declare(Service.COORDINATOR, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BeginRestore(Request[RestoreBegun]):
     """Asks whether a topic could be created now, before its log is written."""
@@ -40,6 +43,7 @@ class BeginRestore(Request[RestoreBegun]):
     mode: str = ""
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreGroup(Request[Done]):
     """Gives a consumer group its offsets in partitions that no client knows yet."""
@@ -51,6 +55,7 @@ class RestoreGroup(Request[Done]):
     metadata: Sequence[str] = ()
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreShareGroup(Request[Done]):
     """Tells a share group that it has queues in a topic that no client knows yet.
@@ -69,6 +74,7 @@ class RestoreShareGroup(Request[Done]):
     settings: tuple[tuple[str, str], ...] = ()
 
 
+@declare(Service.COORDINATOR, needs=Callers.MEMBERS, audit="restore channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FinishRestore(Request[Channel]):
     """Creates the topic whose partitions are in the new log ``pchannel`` [C245].

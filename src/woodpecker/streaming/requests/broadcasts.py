@@ -4,14 +4,16 @@ from collections.abc import Sequence
 from dataclasses import field
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.values import (
     PartitionId,
     Position,
     Properties,
 )
-from woodpecker.streaming.requests.base import Request
+from woodpecker.streaming.requests.base import Callers, Request, Service, declare
 
 
+@declare(Service.COORDINATOR, needs=Action.WRITE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Broadcast(Request["BroadcastInfo"]):
     """-> BroadcastInfo, when it is done. Idempotent by key."""
@@ -25,6 +27,7 @@ class Broadcast(Request["BroadcastInfo"]):
     user_prefix: str = ""  # what the server has put before the caller's key
 
 
+@declare(Service.COORDINATOR, needs=Callers.USERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetBroadcast(Request["BroadcastInfo"]):
     """-> BroadcastInfo."""
@@ -32,11 +35,13 @@ class GetBroadcast(Request["BroadcastInfo"]):
     key: str
 
 
+@declare(Service.COORDINATOR, needs=Action.OPERATE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListBroadcasts(Request["BroadcastList"]):
     """-> BroadcastList: all that are not done."""
 
 
+@declare(Service.COORDINATOR, needs=Action.OPERATE, audit="resume broadcast")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResumeBroadcast(Request["BroadcastInfo"]):
     """-> BroadcastInfo. A person's decision: try the parked targets again, or ``skip`` them."""
@@ -65,6 +70,7 @@ class BroadcastList:
     broadcasts: Sequence[BroadcastInfo]
 
 
+@declare(Service.COORDINATOR, needs=Action.WRITE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SendBroadcast(Broadcast):
     """-> BroadcastInfo. A broadcast with options that must not be ignored.
@@ -94,6 +100,7 @@ class BroadcastChecked:
     is_finished: bool = False
 
 
+@declare(Service.COORDINATOR, needs=Callers.USERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckBroadcast(Request["BroadcastChecked"]):
     """Asks about the broadcast whose id a consumer has found in a message [C829]."""

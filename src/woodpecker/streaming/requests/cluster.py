@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.health import BrokenLink
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
@@ -10,9 +11,10 @@ from woodpecker.streaming.core.cluster.load_reports import HotPartition, PastReb
 from woodpecker.streaming.core.cluster.overload import Overload
 from woodpecker.streaming.core.memory import MemoryReport
 from woodpecker.streaming.frames import PchannelStatus
-from woodpecker.streaming.requests.base import Done, Request
+from woodpecker.streaming.requests.base import Callers, Done, Request, Service, declare
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assign(Request[PchannelStatus]):
     """-> PchannelStatus. Coordinator: serve this pchannel at this term. Records the wish, answers at once."""
@@ -25,6 +27,7 @@ class Assign(Request[PchannelStatus]):
     epoch: int  # of the coordinator
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Release(Request[PchannelStatus]):
     """-> PchannelStatus. Coordinator: give this pchannel up if your term is at or below ``term``."""
@@ -35,6 +38,7 @@ class Release(Request[PchannelStatus]):
     epoch: int
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Roll(Request[Done]):
     """-> Done. Close the open segment of the pchannel's log, and go on by the log's options as they are now.
@@ -45,6 +49,7 @@ class Roll(Request[Done]):
     pchannel: str
 
 
+@declare(Service.COORDINATOR, needs=Action.SEE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Locate(Request["Channels"]):
     """-> Channels: those that exist, in any order. ``cached`` has no effect."""
@@ -53,6 +58,12 @@ class Locate(Request["Channels"]):
     cached: bool = False
 
 
+@declare(
+    Service.COORDINATOR,
+    needs=(Action.READ, Action.USE_SUBSCRIPTION),
+    channel="name",
+    subscription="subscription",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScopeSubscription(Request["Channel"]):
     """Says whether a subscription belongs to the channel ``name`` or to its partition 0 alone.
@@ -107,6 +118,7 @@ class Channels:
     announces_growth: bool = False
 
 
+@declare(Service.COORDINATOR, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SyncCatalog(Request["CatalogChanges"]):
     """Asks for the changes of channels after position ``since`` of the coordinator ``epoch``.
@@ -135,6 +147,7 @@ class CatalogChanges:
     is_loading: bool = False
 
 
+@declare(Service.COORDINATOR, needs=Action.CREATE, channel="name", audit="create channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CreateChannel(Request["Channel"]):
     """-> Channel. EXISTS if it was there and neither ``exist_ok`` nor the same ``request``.
@@ -156,6 +169,7 @@ class CreateChannel(Request["Channel"]):
     default_retention: bool = False  # follow the cluster's default instead of an age [C180]
 
 
+@declare(Service.COORDINATOR, needs=Action.CONFIGURE, channel="name", audit="change channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangeChannel(Request["Channel"]):
     """-> Channel. What is not given stays. NOT_FOUND; INVALID: fewer partitions. EXISTS: a partition's name is taken.
@@ -176,6 +190,7 @@ class ChangeChannel(Request["Channel"]):
     vcid: int = 0  # as in DeleteChannel
 
 
+@declare(Service.COORDINATOR, needs=Action.DELETE, channel="name", audit="delete channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeleteChannel(Request[Done]):
     """-> Done. NOT_FOUND if it never was there; a repeat of ``request`` succeeds and deletes nothing else."""
@@ -185,6 +200,7 @@ class DeleteChannel(Request[Done]):
     vcid: int = 0  # unless it is 0, a channel with another vcid counts as missing
 
 
+@declare(Service.COORDINATOR, needs=Action.SEE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListChannels(Request["Channels"]):
     """-> Channels, sorted by name. ``parts``: also partitions above 0."""
@@ -195,6 +211,7 @@ class ListChannels(Request["Channels"]):
     parts: bool = False
 
 
+@declare(Service.COORDINATOR, needs=Action.OPERATE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DescribeCluster(Request["ClusterState"]):
     """-> ClusterState."""
@@ -264,6 +281,7 @@ class ClusterState:
     store_fault: str = ""  # the store's answer, if the probes of all members fail
 
 
+@declare(Service.COORDINATOR, needs=Action.OPERATE, audit="move pchannel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Move(Request[Done]):
     """-> Done. A planned move of one pchannel; ``node`` "": wherever it fits best."""
@@ -272,6 +290,11 @@ class Move(Request[Done]):
     node: str = ""
 
 
+@declare(
+    Service.COORDINATOR,
+    needs=Action.OPERATE,
+    audit=lambda request: "freeze node" if request.frozen else "unfreeze node",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Freeze(Request[Done]):
     """-> Done. A frozen node gets nothing new."""
@@ -280,6 +303,11 @@ class Freeze(Request[Done]):
     frozen: bool = True
 
 
+@declare(
+    Service.COORDINATOR,
+    needs=Action.OPERATE,
+    audit=lambda request: "drain node" if request.draining else "cancel drain of node",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Drain(Request["NodeInfo"]):
     """-> NodeInfo. Move everything away from the node; ``draining`` False takes it back."""
@@ -288,6 +316,12 @@ class Drain(Request["NodeInfo"]):
     draining: bool = True
 
 
+def _policy_text(policy: SetPolicy) -> str:
+    balance = "--balance" if policy.balance else "--no-balance"
+    return f"set policy {balance} --expected-nodes {policy.expected_nodes}"
+
+
+@declare(Service.COORDINATOR, needs=Action.OPERATE, audit=_policy_text)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetPolicy(Request[Done]):
     """-> Done."""
@@ -296,6 +330,7 @@ class SetPolicy(Request[Done]):
     expected_nodes: int = 0
 
 
+@declare(Service.COORDINATOR, needs=Action.OPERATE, audit="add pchannels")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddPchannels(Request[Done]):
     """-> Done. So many more pchannels."""
@@ -303,6 +338,8 @@ class AddPchannels(Request[Done]):
     count: int
 
 
+# Anyone with access to the same store may know the result.
+@declare(Service.PROCESS, needs=Callers.USERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Prove(Request["Proven"]):
     """-> Proven. Answered by the process that is asked, whatever it serves."""
@@ -316,6 +353,7 @@ class Proven:
     token: str
 
 
+@declare(Service.PROCESS, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reach(Request["Reached"]):
     """-> Reached. Whether the process that is asked reaches the one at ``address``; "": whether it is there itself.

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.requests.base import Done, Request
+from woodpecker.streaming.requests.base import Callers, Done, Request, Service, declare
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -14,6 +14,7 @@ class ShareGroupSettings:
     vcids: Sequence[int] = ()
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConfigureShareGroup(Request[ShareGroupSettings]):
     """Changes a group's settings, or only reads them. Clients send that to any broker.
@@ -45,6 +46,7 @@ class PartitionEnds:
     more: bool = False
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListEnds(Request[PartitionEnds]):
     """Lists the channels with a vcid above ``after``.
@@ -67,6 +69,7 @@ class TxnVerified:
     number: int
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyTxn(Request[TxnVerified]):
     """Asks the coordinator whether participants belong to a producer's open transaction [C68].
@@ -84,6 +87,7 @@ class VerifyTxn(Request[TxnVerified]):
     prove: bool = False
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteTxnMarkers(Request[Done]):
     """Ends a transaction in channels and groups of one log. The markers are durable on return."""
@@ -103,6 +107,7 @@ class TxnFound:
     is_unfinished: bool
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FindTxn(Request[TxnFound]):
     """Asks the coordinator about a transaction that is still open at a participant [C74].

@@ -4,12 +4,14 @@ from collections.abc import Sequence
 from enum import StrEnum
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.values import PartitionId, Position
-from woodpecker.streaming.requests.base import Done, Request
+from woodpecker.streaming.requests.base import Callers, Done, Request, Service, declare
 
 MOST_POSITIONS = 1_000  # in one ``CheckPositions``
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListHolds(Request["HoldList"]):
     """Asks for the holds of the replicas in a partition. Only members may send it."""
@@ -38,6 +40,7 @@ class HoldList:
     seen: int = 0
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetHold(Request[Done]):
     """Creates or moves a hold, or deletes it if ``position`` is None. Only members may send it.
@@ -82,6 +85,7 @@ class StatePosition:
     tombstones_end: Position | None = None
 
 
+@declare(Service.HANDLER, needs=Action.READ)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckPositions(Request["PositionVerdicts"]):
     """Asks whether a partition can continue these states. Whoever may read it may ask."""

@@ -3,9 +3,11 @@
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.mirror.health import Health, decode
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.requests import Channel, Done, Request
+from woodpecker.streaming.requests.base import Callers, Service, declare
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,6 +51,7 @@ class MirroredPartitions:
     partitions: Sequence[MirroredPartition] = ()
 
 
+@declare(Service.HANDLER, needs=Action.SEE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DescribeMirrored(Request[MirroredPartitions]):
     """Asks for the state of partitions in one log, which need not be mirrored."""
@@ -79,6 +82,7 @@ class CopiedRange:
     complete_ms: int = 0
 
 
+@declare(Service.HANDLER, needs=(Action.WRITE, Action.CONFIGURE, Action.TRIM))
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AppendMirrored(Request[MirroredPartitions]):
     """Appends each range to its partition, if that ends where the range begins [C191]."""
@@ -124,6 +128,7 @@ class MirroredGroup:
     offsets: Sequence[CopiedOffset] = ()
 
 
+@declare(Service.HANDLER, needs=(Action.READ, Action.WRITE, Action.CONFIGURE, Action.USE_GROUP))
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommitMirrored(Request[MirroredGroup]):
     """Commits the offsets that a consumer group has in the source, or only reads ours."""
@@ -150,6 +155,7 @@ class CopiedGroups:
     groups: Sequence[CopiedGroup] = ()
 
 
+@declare(Service.HANDLER, needs=(Action.READ_OFFSETS, Action.SEE_GROUP))
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListCopiedGroups(Request[CopiedGroups]):
     """Lists the groups that have a copied offset in one of these partitions."""
@@ -158,6 +164,7 @@ class ListCopiedGroups(Request[CopiedGroups]):
     partitions: Sequence[CopiedOffset] = ()
 
 
+@declare(Service.COORDINATOR, needs=Action.CONFIGURE, channel="name", audit="promote mirror")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PromoteMirror(Request[Channel]):
     """Makes a topic writable, provided that its partitions end at ``ends`` [C192].
@@ -171,6 +178,7 @@ class PromoteMirror(Request[Channel]):
     force: bool = False
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PromotePartitions(Request[Done]):
     """The coordinator's order to promote partitions of one log. Empty ``ends`` are not checked."""
@@ -181,6 +189,7 @@ class PromotePartitions(Request[Done]):
     dry_run: bool = False
 
 
+@declare(Service.COORDINATOR, needs=Action.CONFIGURE, channel="name", audit="revert mirror")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RevertMirror(Request[Channel]):
     """Makes a topic a mirror again, unless something was written since its promotion [C285].
@@ -198,6 +207,7 @@ class RevertMirror(Request[Channel]):
     dry_run: bool = False
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RevertPartitions(Request[Done]):
     """The coordinator's order to revert all of these partitions of one log, or none."""

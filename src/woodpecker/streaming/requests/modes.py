@@ -1,7 +1,7 @@
 """The request that asks whether a channel can have a mode."""
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests.base import Callers, Request, Service, declare
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -11,6 +11,7 @@ class ModeChecked:
     problem: str = ""
 
 
+@declare(Service.COORDINATOR, needs=Callers.USERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckMode(Request["ModeChecked"]):
     """Asks whether a new channel can have a mode."""

@@ -4,15 +4,17 @@ from collections.abc import Sequence
 from dataclasses import field
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.values import ANYTHING, GrowthCut, Position, Start, Where
-from woodpecker.streaming.requests.base import Done, Request
+from woodpecker.streaming.requests.base import Callers, Done, Request, Service, declare
 from woodpecker.streaming.requests.holds import ReplicaHold
 
 MOST_READ_POINTS = 256  # of one request
 RECENT_S = 60
 
 
+@declare(Service.HANDLER, needs=Action.SEE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetReadPoint(Request["ReadPoint"]):
     """-> ReadPoint. Refused: MOVED."""
@@ -62,6 +64,7 @@ class ReadPoint:
     counts: MessageCounts | None = None  # only if they were asked for
 
 
+@declare(Service.HANDLER, needs=Action.SEE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetReadPoints(Request["ReadPoints"]):
     """-> ReadPoints. Of partitions in any logs of one node."""
@@ -76,6 +79,7 @@ class ReadPoints:
     points: dict[int, ReadPoint] = field(default_factory=dict)
 
 
+@declare(Service.HANDLER, needs=Callers.USERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DescribeTransaction(Request["TransactionState"]):
     """-> TransactionState. Of a producer's transaction, by its number."""
@@ -96,6 +100,7 @@ class TransactionState:
     reason: str = ""
 
 
+@declare(Service.HANDLER, needs=Action.USE_SUBSCRIPTION, subscription="cursor")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenCursor(Request["CursorState"]):
     """-> CursorState. Creates it at ``start`` if it is not there; ``attach`` raises the generation.
@@ -115,6 +120,12 @@ class OpenCursor(Request["CursorState"]):
     where: Where = ANYTHING
 
 
+@declare(
+    Service.HANDLER,
+    needs=Action.USE_SUBSCRIPTION,
+    subscription="cursor",
+    audit=lambda commit: f"reset subscription {commit.cursor} of" if commit.reset else "",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommitCursor(Request["CursorState"]):
     """-> CursorState. Refused: FENCED if the generation is not the newest. ``done`` never falls, but by reset."""
@@ -142,6 +153,7 @@ class CursorState:
     where: Where = ANYTHING
 
 
+@declare(Service.HANDLER, needs=Action.READ)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListCursors(Request["CursorList"]):
     """-> CursorList. Of one vchannel, or (vcid 0) of the whole pchannel."""
@@ -159,6 +171,12 @@ class CursorList:
     has_had_holds: bool = False  # now or earlier, so other partitions may have some too
 
 
+@declare(
+    Service.HANDLER,
+    needs=Action.DELETE_SUBSCRIPTION,
+    subscription="cursor",
+    audit=lambda request: f"delete subscription {request.cursor} of",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeleteCursor(Request[Done]):
     """-> Done."""
@@ -168,6 +186,7 @@ class DeleteCursor(Request[Done]):
     cursor: str
 
 
+@declare(Service.HANDLER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetCommitted(Request["CommittedOffsets"]):
     """-> CommittedOffsets. Of a consumer group of Kafka that is at home in this pchannel. Refused: MOVED."""
@@ -194,6 +213,12 @@ class CommittedOffsets:
     pending: Sequence[int] = ()  # the vcids for which an unfinished transaction has an offset
 
 
+# A user may send a trim too, which needs ``Action.TRIM``.
+@declare(
+    Service.MANAGER,
+    needs=Callers.MEMBERS,
+    audit=lambda record: "trim channel" if record.kind == "vc-trim" and record.trim_before else "",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AppendControl(Request["ControlWritten"]):
     """-> ControlWritten. Coordinator to owner: one control record, idempotent by what it names.

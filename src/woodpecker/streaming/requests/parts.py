@@ -5,7 +5,8 @@ channel was deleted, and with NOT_FOUND if the replica was.
 """
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.requests.base import Request
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.requests.base import Request, Service, declare
 from woodpecker.streaming.requests.replicas import ReplicaRef
 
 
@@ -16,6 +17,7 @@ class PartStored:
     no_room: str = ""
 
 
+@declare(Service.HANDLER, needs=Action.MANAGE_REPLICAS, channel="replica.channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PutPart(Request[PartStored]):
     """Stores an object of at most 4 MiB. It needs ``manage``. Refused: CONDITION if its save has ended.
@@ -42,6 +44,7 @@ class PartData:
     data: bytes | memoryview = b""
 
 
+@declare(Service.HANDLER, needs=Action.READ, channel="replica.channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetPart(Request[PartData]):
     """Reads at most 4 MiB of an object in the folder of a head. It needs ``read``.

@@ -7,8 +7,9 @@ with MOVED, GONE, LATER or UNAVAILABLE, and may be repeated.
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
-from woodpecker.streaming.requests.base import Done, Request
+from woodpecker.streaming.requests.base import Callers, Done, Request, Service, declare
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +53,7 @@ class QueueReports:
     queues: Sequence[QueueReport]
 
 
+@declare(Service.HANDLER, needs=Action.READ)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListQueues(Request[QueueReports]):
     """Describes the queues of a partition, or only the one with this name if there is one.
@@ -65,6 +67,7 @@ class ListQueues(Request[QueueReports]):
     locate: bool = False
 
 
+@declare(Service.HANDLER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CreateQueue(Request[QueueReport]):
     """Creates the queue of a share group, unless it exists. Only members may ask.
@@ -86,6 +89,7 @@ class CreateQueue(Request[QueueReport]):
     holds: bool = False
 
 
+@declare(Service.HANDLER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangeQueue(Request[QueueReport]):
     """Gives a queue those settings of its share group that are not None. Only members may ask.
@@ -101,6 +105,12 @@ class ChangeQueue(Request[QueueReport]):
     is_committed: bool | None = None
 
 
+@declare(
+    Service.HANDLER,
+    needs=Action.RESET_SUBSCRIPTION,
+    subscription="name",
+    audit=lambda request: f"reset subscription {request.name} of",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResetQueue(Request[QueueReport]):
     """Moves a queue to ``start``, or to ``offset`` if that is None. The reply has ``done``."""
@@ -112,6 +122,12 @@ class ResetQueue(Request[QueueReport]):
     offset: int = 0
 
 
+@declare(
+    Service.HANDLER,
+    needs=Action.DELETE_SUBSCRIPTION,
+    subscription="name",
+    audit=lambda request: f"delete subscription {request.name} of",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoveQueue(Request[Done]):
     """Deletes a queue. It is not an error if there is none of that name."""

@@ -20,6 +20,7 @@ from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.channel_snapshots import SnapshotPosition
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.replicas.garbage import FolderSweep
 from woodpecker.streaming.core.replicas.records import (
     STREAM,
@@ -31,7 +32,7 @@ from woodpecker.streaming.core.replicas.records import (
     SnapshotObject,
 )
 from woodpecker.streaming.core.values import Position
-from woodpecker.streaming.requests.base import Done, Request
+from woodpecker.streaming.requests.base import Callers, Done, Request, Service, declare
 
 REPORT_MS = 5_000
 LEASE_MS = 30_000
@@ -66,6 +67,7 @@ class ReplicaRef:
     is_whole: bool = True
 
 
+@declare(Service.COORDINATOR, needs=Action.MANAGE_REPLICAS, channel="replica.channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RegisterReplica(Request[Done]):
     """Creates the replica's record and its holds, unless they exist.
@@ -103,6 +105,7 @@ class LoadBegun:
     faults: Sequence[SnapshotFault] = ()
 
 
+@declare(Service.COORDINATOR, needs=Action.READ, channel="replica.channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BeginLoad(Request[LoadBegun]):
     """Asks for the newest snapshot that the leaders can continue, and takes a lease on it.
@@ -123,6 +126,7 @@ class BeginLoad(Request[LoadBegun]):
     until: Sequence[SnapshotPosition] = ()
 
 
+@declare(Service.COORDINATOR, needs=Action.READ, channel="replica.channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EndLoad(Request[Done]):
     """Gives up the session's lease of ``BeginLoad``."""
@@ -131,6 +135,12 @@ class EndLoad(Request[Done]):
     session: str
 
 
+@declare(
+    Service.COORDINATOR,
+    needs=Action.MANAGE_REPLICAS,
+    channel="replica.channel",
+    audit="report a damaged snapshot of replica",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportDamage(Request[Done]):
     """Says that an object of a snapshot is missing or wrong, so that the next save replaces it.
@@ -172,6 +182,10 @@ class SaveBegun:
     base: SnapshotHead | None = None
 
 
+# It needs READ because its reply has the base's root, which may hold a whole state.
+@declare(
+    Service.COORDINATOR, needs=(Action.MANAGE_REPLICAS, Action.READ), channel="replica.channel"
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BeginSave(Request[SaveBegun]):
     """Asks for the lease to save, before ``save`` is called. It registers the replica if necessary.
@@ -215,6 +229,12 @@ class SaveEnded:
     sweeps: Sequence[FolderSweep] = ()
 
 
+@declare(
+    Service.COORDINATOR,
+    needs=Action.MANAGE_REPLICAS,
+    channel="replica.channel",
+    audit="save replica",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FinishSave(Request[SaveEnded]):
     """Lists a snapshot whose objects are all stored. The other fields are those of its head.
@@ -235,6 +255,7 @@ class FinishSave(Request[SaveEnded]):
     root: bytes = b""
 
 
+@declare(Service.COORDINATOR, needs=Action.MANAGE_REPLICAS, channel="replica.channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AbortSave(Request[SaveEnded]):
     """Ends a save, once none of its uploads is in flight. The service deletes its objects.
@@ -280,6 +301,7 @@ class ReplicasReported:
     lost_saves: Sequence[str] = ()
 
 
+@declare(Service.COORDINATOR, needs=Action.READ)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportReplicas(Request[ReplicasReported]):
     """Reports replicas. Those of channels that are gone, or that the caller may not read, are ignored."""
@@ -359,6 +381,7 @@ class ReplicaInfos:
     continues_after: str = ""
 
 
+@declare(Service.COORDINATOR, needs=Action.READ)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DescribeReplicas(Request[ReplicaInfos]):
     """Describes the replicas of a channel and its partitions, or with "" of all that may be read."""
@@ -374,6 +397,12 @@ class ReplicaDeleted:
     left: Sequence[SnapshotFolder] = ()
 
 
+@declare(
+    Service.COORDINATOR,
+    needs=Action.MANAGE_REPLICAS,
+    channel="replica.channel",
+    audit="delete replica",
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeleteReplica(Request[ReplicaDeleted]):
     """Removes a replica's holds, snapshots and record.
@@ -401,6 +430,7 @@ class Backlogs:
     backlogs: Sequence[Backlog] = ()
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeasureBacklog(Request[Backlogs]):
     """The coordinator asks a partition's leader how far some nodes are behind."""

@@ -1,7 +1,8 @@
 """The requests that read and change the cluster's default retention."""
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.requests import Request
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.requests.base import Request, Service, declare
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,11 +20,13 @@ class DefaultRetention:
     pending: int = 0
 
 
+@declare(Service.COORDINATOR, needs=Action.OPERATE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetDefaultRetention(Request["DefaultRetention"]):
     """Asks for the default retention."""
 
 
+@declare(Service.COORDINATOR, needs=Action.CONFIGURE_CLUSTER, audit="set default retention")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetDefaultRetention(Request["DefaultRetention"]):
     """Sets the default retention, or removes it with None. It is safe to repeat."""

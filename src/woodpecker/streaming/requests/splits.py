@@ -3,8 +3,10 @@
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.requests import Done, Request
+from woodpecker.streaming.requests.base import Callers, Service, declare
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -15,6 +17,7 @@ class Portion:
     slots: Sequence[int]
 
 
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SplitLog(Request[Done]):
     """The coordinator's order to give each portion of a log to a new log.
@@ -85,6 +88,7 @@ class RebalancePlan:
     needs_more_logs: bool = False
 
 
+@declare(Service.COORDINATOR, needs=Action.OPERATE, audit="rebalance")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rebalance(Request[RebalancePlan]):
     """Makes a plan, and starts it unless ``dry_run`` is set. ``ClusterState`` shows when it has ended."""

@@ -26,7 +26,8 @@ from woodpecker.observability.refusals import Refusals
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.ports import CONNECTION, PART_REQUESTS, FrameMemory, PartServer
+from woodpecker.streaming.ports import CONNECTION, FrameMemory, PartServer
+from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort
 from woodpecker.streaming.transport.grpc_access import (
@@ -380,7 +381,7 @@ class _Methods(grpc.GenericRpcHandler):
             self._found[stream.path] = _stream_handler(server, kind)
         for request, unary in UNARY.items():
             self._found[unary.path] = _unary_handler(
-                server, unary, is_part=request in PART_REQUESTS
+                server, unary, is_part=request in (PutPart, GetPart)
             )
         path = f"/{reflection.SERVICE_NAME}/ServerReflectionInfo"
         self._found[path] = _reflection_handler(server, names, path)

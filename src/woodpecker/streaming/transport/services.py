@@ -8,12 +8,9 @@ from typing import Any
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.scheduler import Kind, Scheduler
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
-from woodpecker.streaming.auth.requests import ask_as, members_only
+from woodpecker.streaming.auth.requests import ask_as
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import (
-    ASSIGNMENT_REQUESTS,
-    HANDLER_REQUESTS,
-    MANAGER_REQUESTS,
     AssignmentServer,
     HandlerServer,
     ManagerServer,
@@ -28,15 +25,18 @@ from woodpecker.streaming.requests import (
     Reached,
     Request,
 )
+from woodpecker.streaming.requests.base import (
+    DECLARED,
+    Service,
+    declaration_of,
+    members_only,
+    not_served,
+)
 
 Serve = Callable[[Stream[Any, Any]], Awaitable[None]]
 
 REQUEST_US = 200  # what remains of a unary call once its transport has received it
-_KINDS: dict[type, Kind] = {
-    **dict.fromkeys(HANDLER_REQUESTS, Kind.OTHER),
-    OpenCursor: Kind.GROUP,
-    CommitCursor: Kind.COMMIT,
-}
+_KINDS: dict[type, Kind] = {OpenCursor: Kind.GROUP, CommitCursor: Kind.COMMIT}
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -91,8 +91,9 @@ class Services:
 
     async def wait_for_turn[Reply](self, request: Request[Reply]) -> None:
         """Wait until ``answer`` may be called. A request that is cancelled here is dropped."""
-        if self.scheduler is not None and (kind := _KINDS.get(type(request))):
-            await self.scheduler.turn(kind, REQUEST_US)
+        declared = DECLARED.get(type(request))
+        if self.scheduler is not None and declared and declared.service is Service.HANDLER:
+            await self.scheduler.turn(_KINDS.get(type(request), Kind.OTHER), REQUEST_US)
 
     async def answer[Reply](self, request: Request[Reply]) -> Reply:
         """Return the reply to a unary request, within the permissions of ``PRINCIPAL``.
@@ -106,32 +107,23 @@ class Services:
         return reply
 
     async def _answer[Reply](self, request: Request[Reply]) -> Reply:
-        kind = type(request)
+        kind, service = type(request), declaration_of(request).service
         try:
             if self.prove is not None and kind is Prove:
                 return await self.prove()  # type: ignore[return-value]  # of the request's type
             if self.reach is not None and isinstance(request, Reach):
                 return await self.reach(request)  # type: ignore[return-value]
-            if self.handler is not None and kind in HANDLER_REQUESTS:
+            if self.handler is not None and service is Service.HANDLER:
                 return await self.handler.handle(request)
-            if self.manager is not None and kind in MANAGER_REQUESTS:
+            if self.manager is not None and service is Service.MANAGER:
                 return await self.manager.manage(request)
-            if self.assignment is not None and kind in ASSIGNMENT_REQUESTS:
+            if self.assignment is not None and service is Service.COORDINATOR:
                 return await self.assignment.assign(request)
         except Refused:
             raise
         except Exception as error:
             raise failed(kind.__name__, error) from error
         raise not_served(kind.__name__)
-
-
-def not_served(what: str) -> Refused:
-    """Return the refusal of a request that was sent to the wrong address."""
-    return Refused(
-        Refusal(
-            kind=ErrorCode.INVALID, message=f"{what} is not served at this address: ask another one"
-        )
-    )
 
 
 def failed(what: str, error: Exception) -> Refused:

@@ -6,10 +6,10 @@ from importlib import resources
 
 import pytest
 from tests.kit.conformance import stream_samples as samples
+from tests.kit.requests import requests_of
 
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
-from woodpecker.streaming.ports import ASSIGNMENT_REQUESTS, HANDLER_REQUESTS, MANAGER_REQUESTS
 from woodpecker.streaming.requests.parts import PutPart
 from woodpecker.streaming.requests.replicas import ReplicaRef
 from woodpecker.streaming.transport import grpc_frames
@@ -46,10 +46,7 @@ def messages():
 
 
 def test_all_requests_have_a_method():
-    assert set(UNARY) == {
-        *HANDLER_REQUESTS, *MANAGER_REQUESTS, *ASSIGNMENT_REQUESTS, requests.Prove,
-        requests.Reach,
-    }  # fmt: skip
+    assert set(UNARY) == set(requests_of())
     assert set(STREAMS) == set(StreamKind)
 
 

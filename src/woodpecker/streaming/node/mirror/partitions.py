@@ -8,7 +8,6 @@ from dataclasses import replace
 from woodpecker.base.runtime.waves import together
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt, WoodpeckerError
-from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.codec.kafka_compression import TooLarge
 from woodpecker.streaming.codec.kafka_records import (
     BadBatch,
@@ -34,7 +33,9 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.moving_starts import delete_below
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.requests import Done
+from woodpecker.streaming.requests.base import DECLARED, members_only
 from woodpecker.streaming.requests.mirror import (
+    AppendMirrored,
     CopiedRange,
     DescribeMirrored,
     MirroredPartition,
@@ -138,7 +139,7 @@ class PartitionRequests:
         leader, fold, vcid = self._leader, self._fold, copied.vcid
         if vcid not in fold.vchannels:
             raise Refused(gone(vcid))
-        for action in (Action.WRITE, Action.CONFIGURE, Action.TRIM):
+        for action in DECLARED[AppendMirrored].actions:
             if refusal := self._caller.problem(action, fold, vcid):
                 raise Refused(refusal)
         records = await self._records_of(copied)

@@ -8,11 +8,8 @@ from itertools import chain
 
 from msgspec import structs
 
-from woodpecker.streaming.auth.requests import members_only
-from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.queues.spans import merged
-from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -46,18 +43,9 @@ class QueueRequests:
     async def answer(self, request: QueueRequest) -> QueueReport | QueueReports | Done:
         """Authorize and carry out a request. Raises: Refused, WoodpeckerError."""
         leader, fold = self._leader, self._leader.sequencer.fold
-        if isinstance(request, CreateQueue | ChangeQueue) and not self._caller.is_member:
-            raise members_only()
         await channel_of(leader, request.vcid)
         await self._caller.look_up(leader.context.catalog, fold, request.vcid)
-        if isinstance(request, ListQueues):
-            refusal = self._caller.problem(Action.READ, fold, request.vcid)
-        else:
-            is_removal = isinstance(request, RemoveQueue)
-            action = Action.DELETE_SUBSCRIPTION if is_removal else Action.RESET_SUBSCRIPTION
-            refusal = self._caller.subscription_problem(action, fold, request.vcid, request.name)
-        if refusal is not None:
-            raise Refused(refusal)
+        self._caller.check(request, fold)
         match request:
             case ListQueues():
                 return await self._list(request)
@@ -68,11 +56,11 @@ class QueueRequests:
             case ResetQueue():
                 queue = await leader.queues.open(request.vcid, request.name)
                 await queue.reset(request.start or request.offset)
-                self._note("reset", request)
+                self._caller.note_done(request, fold)
                 return await self._located(queue, with_ranges=False)
             case RemoveQueue():
                 if await leader.queues.delete(request.vcid, request.name):
-                    self._note("delete", request)
+                    self._caller.note_done(request, fold)
                 return Done()
 
     async def _list(self, request: ListQueues) -> QueueReports:
@@ -164,12 +152,3 @@ class QueueRequests:
         found = handouts[0].outgoing()
         index = found.indexes[0] if found.indexes else 0
         return Position(found.seqs[0], index, found.ticks[0], found.low, leader.term)
-
-    def _note(self, verb: str, request: QueueRequest) -> None:
-        """Add a change to the audit log."""
-        channel = self._leader.sequencer.fold.vchannels.get(request.vcid)
-        if channel is not None:
-            what = f"{verb} subscription {request.name} of"
-            self._leader.context.authorizer.note(
-                what, channel.name, principal=self._caller.principal
-            )
