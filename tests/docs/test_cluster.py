@@ -122,7 +122,8 @@ def scale(cluster: Cluster) -> None:
 def back_up_and_restore(cluster: Cluster) -> None:
     back_up, restore, *_ = blocks("docs/guides/recovery.md", "sh")
     assert "good" in cluster.run(back_up).split()
-    cluster.run(f"woodpecker produce orders -m 'after the backup'\n{restore}")
+    cluster.run(f"woodpecker produce orders -m 'after the backup'\n{restore}", code=3)
+    cluster.run(f"{restore.strip()} --confirm-users")
     for machine in list(cluster.running):
         cluster.end(machine, cluster.shell.stop)
     cluster.run(

@@ -174,7 +174,7 @@ class History:
             return {one[kind, old][0] for one in backups if (kind, old) in one}
 
         try:
-            chosen, source = await choosing.backup_with(here.place(), backup, here.store, wanted)
+            chosen, source = await choosing.backup_with(here.place(), backup, wanted)
         except wp.NotFound:
             assert (kind, old) not in self.saved[backup or [*self.saved][-1]], self.steps
             return

@@ -157,7 +157,7 @@ def back_up_and_restore(day):
     day.original.produce(TOPIC, count=len(KEYS))
 
     day.service, day.is_restored = day.new_service("restored"), True
-    day.shell.run("restore", backup)
+    day.shell.run("restore", backup, "--confirm-users")
     day.service.start()
     day.check_everything()
     day.produce(TOPIC)

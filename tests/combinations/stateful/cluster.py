@@ -248,7 +248,7 @@ class Cluster:
     async def restore(self, directory):
         await self._journals.wait_up()
         # The reference keeps its age limit.
-        choices = Choices(keeps_expired=False)
+        choices = Choices(confirms_users=True, keeps_expired=False)
         async with self._new_machine("restore").client(background=False) as store:
             await backup.restore(store, directory, lambda *_: None, choices=choices)
 

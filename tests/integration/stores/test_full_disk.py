@@ -43,9 +43,11 @@ def test_pruning_makes_room_in_a_full_place(small_disk, tmp_path):
     cli.append("log", bytes(BIG // 2), tmp_path, "--format", "raw")
     names = [cli.json("backup", place, "--full")["backup"]["name"] for _ in range(3)]
     fill(small_disk)
-    assert Cli(None).json("backups", "delete", place, names[0])["bytes"] > BIG // 2
+    assert Cli(None).json("backups", "delete", "--yes", place, names[0])["bytes"] > BIG // 2
     fill(small_disk)
-    assert Cli(None).json("backups", "prune", place, "--keep", "1")["removed"] == names[1:2]
+    assert (
+        Cli(None).json("backups", "prune", "--yes", place, "--keep", "1")["removed"] == names[1:2]
+    )
     assert cli.json("backup", place)["backup"]["verdict"] == "good"
 
 

@@ -10,6 +10,8 @@ from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
 from woodpecker.cli.common.progress import ProgressBar
+from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.backup.logins import admitted_by
 from woodpecker.tools import backup
 from woodpecker.tools.backup import planning
 
@@ -42,7 +44,7 @@ def test_the_life_of_a_place(cli, tmp_path):
         assert new.ok("read", "log") == entries
         assert new.json("status")["last_backup_at_ms"] is None
     assert cli.json("backup", place, "--keep", "2")["pruned"]["removed"] == [first]
-    assert anybody.json("backups", "delete", place, listed[1]["name"])["objects"] > 0
+    assert anybody.json("backups", "delete", "--yes", place, listed[1]["name"])["objects"] > 0
     assert anybody.json("backups", "prune", place) == {
         "removed": [],
         "objects": 0,
@@ -66,16 +68,16 @@ def test_the_time_of_the_last_backup_follows_deletions(cli, tmp_path):
         (third, first["started_at_ms"]),
         (first, 0),
     ):
-        assert b"may still count" not in cli.ok("backups", "delete", place, one["name"])
+        assert b"may still count" not in cli.ok("backups", "delete", "--yes", place, one["name"])
         assert cli.json("status")["last_backup_at_ms"] == left_ms
     name = cli.json("backup", place)["backup"]["name"]
-    assert b"may still count" in Cli(None).ok("backups", "delete", place, name)
+    assert b"may still count" in Cli(None).ok("backups", "delete", "--yes", place, name)
 
 
 def test_the_loss_of_the_last_good_backup_is_a_finding(cli, tmp_path):
     place = (tmp_path / "place").as_uri()
     assert cli.json("status")["needs"] == []
-    cli.ok("backups", "delete", place, cli.json("backup", place)["backup"]["name"])
+    cli.ok("backups", "delete", "--yes", place, cli.json("backup", place)["backup"]["name"])
     assert [need["text"] for need in cli.json("status")["needs"]] == ["No good backup is left."]
     assert cli.ok("status").count(b"No good backup is left") == 1
     cli.ok("backup", place)
@@ -99,7 +101,21 @@ def test_a_backup_removes_only_backups_of_its_own_store(cli, tmp_path, is_restor
     assert first["pruned"]["removed"] == []
     assert second["pruned"]["removed"] == [first["backup"]["name"]]
     assert Cli(None).json("backups", "verify", place)["backups"][:2] == originals
-    assert Cli(None).json("backups", "prune", place, "--keep", "1")["removed"] == originals[:1]
+    prune = ("backups", "prune", place, "--keep", "1")
+    assert "--all-stores" in Cli(None).fails(3, *prune, "--yes")
+    assert other.json(*prune, "--yes")["removed"] == []
+    assert Cli(None).json(*prune, "--yes", "--all-stores")["removed"] == originals[:1]
+
+
+def test_no_backup_is_removed_unasked_or_for_another_store(cli, tmp_path):
+    place, other = (tmp_path / "place").as_uri(), Cli(str(tmp_path / "other"))
+    names = [cli.json("backup", place)["backup"]["name"] for _ in range(2)]
+    other.ok("log", "create", "log")
+    prune = ("backups", "prune", place, "--keep", "1")
+    assert "--yes" in cli.fails(3, *prune)
+    assert "--yes" in cli.fails(3, "backups", "delete", place, names[0])
+    assert "--all-stores" in other.fails(3, *prune, "--yes")
+    assert cli.json(*prune, "--yes")["removed"] == names[:1]
 
 
 def test_damage_that_was_found_is_not_shared_again(cli, tmp_path):
@@ -284,16 +300,23 @@ def test_a_restore_names_the_last_backup_with_an_earlier_log_of_that_name(cli, t
     assert f"--name {names[1]}" in cli.fails(3, "restore", place, "--log", "log=copy")
 
 
-def test_a_whole_restore_names_everybody_whose_access_it_brings_back(cli, tmp_path, caplog):
-    cli.ok("backup", "open")
-    assert "brings back" not in Cli(str(tmp_path / "first"))("restore", "open").stderr + caplog.text
+def test_a_restored_store_waits_until_its_users_are_confirmed(cli, tmp_path):
     for line in ("add ann", "add former", "grant Group:staff read orders"):
         assert cli("user", *line.split()).exit_code == 0
     cli.ok("backup", "saved")
-    assert cli("user", "remove", "former").exit_code == 0
-    done = Cli(str(tmp_path / "second"))("restore", "saved")
-    assert done.exit_code == 0
-    assert "access of ann, former, Group:staff" in done.stderr + caplog.text
+    new = Cli(str(tmp_path / "new"))
+    for _ in range(2):
+        assert "access to ann, former, Group:staff" in new.fails(3, "restore", "saved")
+        assert "--confirm-users" in new.fails(3, "append", "log", "--entry", "two")
+    assert new("user", "remove", "former").exit_code == 0
+    new.ok("restore", "saved", "--confirm-users")
+    assert "former" not in [user["name"] for user in new.json("user", "list")]
+    new.ok("append", "log", "--entry", "two")
+
+
+def test_a_secret_is_confirmed_like_a_user_if_it_is_demanded():
+    assert admitted_by(Rules(secrets=("old",))) == []
+    assert "secret" in admitted_by(Rules(secrets=("old",), demands_secret=True))[0]
 
 
 def test_a_single_backup_is_refused_inside_the_store(cli, tmp_path):

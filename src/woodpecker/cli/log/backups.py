@@ -10,6 +10,7 @@ import typer
 
 from woodpecker.base.host.local_paths import scheme_of
 from woodpecker.cli.common.commands import CommandGroup
+from woodpecker.cli.common.confirming import Yes, confirm
 from woodpecker.cli.common.output import (
     bytes_text,
     counted,
@@ -29,8 +30,8 @@ from woodpecker.cli.log.backup_common import (
 )
 from woodpecker.cli.log.portable import copying
 from woodpecker.cli.log.restore import restore
-from woodpecker.errors import Corrupt, WoodpeckerError
-from woodpecker.tools.backup.core.catalog import verdict_of
+from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
+from woodpecker.tools.backup.core.catalog import by_store, verdict_of
 
 if TYPE_CHECKING:
     from woodpecker.log.client import Client
@@ -47,11 +48,9 @@ KeepOwn = Annotated[
         min=1, metavar="N", help="Remove all but the newest N good backups of this store."
     ),
 ]
-KeepOfEach = Annotated[
-    int | None,
-    typer.Option(
-        min=1, metavar="N", help="Remove all but the newest N good backups of each store."
-    ),
+AllStores = Annotated[
+    bool,
+    typer.Option("--all-stores", help="Apply --keep to every store in the place, each by itself."),
 ]
 
 
@@ -153,7 +152,7 @@ def list_backups(ctx: typer.Context, url: Url) -> None:
     if session.is_json:
         print_json([facts(finished, damaged) for finished in catalog.finished])
         return
-    stores = list(dict.fromkeys(finished.store for finished in catalog.finished))
+    stores = list(by_store(catalog.finished))
     rows = [
         (
             finished.name, time_text(finished.started_ms), _store_text(finished, stores),
@@ -278,23 +277,63 @@ def _names_in(damage: Sequence[Damage]) -> set[str]:
     return {name for damaged in damage for name in damaged.backups}
 
 
-def prune(ctx: typer.Context, url: Url, keep: KeepOfEach = None) -> None:
+def prune(
+    ctx: typer.Context,
+    url: Url,
+    keep: KeepOwn = None,
+    all_stores: AllStores = False,
+    yes: Yes = False,
+) -> None:
     """Delete the data that no backup needs, including that of backups that were killed."""
-    ctx.obj.writable()
-    pruned = _prune(ctx.obj, url, keep=keep)
-    ctx.obj.report(pruned, _pruned_text(pruned))
-    _end_pruning(ctx.obj, url, pruned)
+    session: Session = ctx.obj
+    session.writable()
+    beside = None
+    if keep is None and all_stores:
+        raise InvalidRequest("--all-stores needs --keep")
+    if keep is not None:
+        finished = _finished_in(url)
+        beside = None if all_stores or not finished else _last_own(session, finished)
+        whose = "each store" if beside is None else beside.source or "the store"
+        confirm(f"remove all but the newest {counted(keep, 'good backup')} of {whose}", yes=yes)
+    pruned = _prune(session, url, keep=keep, beside=beside)
+    session.report(pruned, _pruned_text(pruned))
+    _end_pruning(session, url, pruned)
+
+
+def _last_own(session: Session, finished: Sequence[Finished]) -> Finished:
+    """Return the last backup of the selected store, or of the only one if none is selected."""
+    from woodpecker.app.store.marker import store_id_in
+
+    async def identify(client: Client) -> tuple[str, str]:
+        return await store_id_in(client.environment.catalog.store), client.environment.url
+
+    if session.config.source("store") == "default" and len(by_store(finished)) == 1:
+        return finished[-1]
+    try:
+        here = session.with_client(identify, reads=True)
+    except WoodpeckerError as error:
+        reason = str(error)
+    else:
+        if own := [backup for backup in finished if (backup.store_id, backup.source) == here]:
+            return own[-1]
+        reason = f"the place has no backup of {here[1]}"
+    raise InvalidRequest(
+        f"nothing was removed: select the store whose backups --keep counts with --store, or add "
+        f"--all-stores ({reason})"
+    )
 
 
 def delete(
     ctx: typer.Context,
     url: Url,
     names: Annotated[list[str], typer.Argument(metavar="NAME...", help="The backups to remove.")],
+    yes: Yes = False,
 ) -> None:
     """Remove backups by name, also unfinished ones, and delete the data that no other backup needs."""
     session: Session = ctx.obj
     session.writable()
     before, note = _finished_in(url), ""
+    confirm(f"remove {counted(len(names), 'backup')} ({', '.join(names)})", yes=yes)
     try:
         pruned = _prune(session, url, names=names)
     finally:

@@ -26,6 +26,13 @@ if TYPE_CHECKING:
     from woodpecker.tools.backup.restoring import Choices
     from woodpecker.tools.backup.sources import Source
 
+ConfirmUsers = Annotated[
+    bool,
+    typer.Option(
+        "--confirm-users", help="Give the users, keys and ACLs of the backup their access again."
+    ),
+]
+
 
 def restore(
     ctx: typer.Context,
@@ -33,7 +40,9 @@ def restore(
     name: Annotated[
         str | None,
         typer.Option(
-            "--name", metavar="NAME", help="The backup in the place. [default: the newest good one]"
+            "--name",
+            metavar="NAME",
+            help="The backup in the place. Required if that has backups of several stores. [default: the newest good one]",
         ),
     ] = None,
     channel: Annotated[
@@ -51,6 +60,7 @@ def restore(
         bool,
         typer.Option("--accept-loss", help="Use what the backup has, even if it lacks something."),
     ] = False,
+    confirm_users: ConfirmUsers = False,
     keep_expired: Annotated[
         bool | None,
         typer.Option(
@@ -71,9 +81,13 @@ def restore(
     if not scheme_of(directory):
         refuse_without_place({"--name": name}, directory)
     parts = Parts(logs=_by_new_name("--log", log), channels=_by_new_name("--channel", channel))
-    choices = Choices(accepts_loss=accept_loss, keeps_expired=keep_expired)
+    choices = Choices(
+        accepts_loss=accept_loss, confirms_users=confirm_users, keeps_expired=keep_expired
+    )
     session.writable()
     if parts.logs or parts.channels:
+        if confirm_users:
+            raise InvalidRequest("--channel and --log restore no users: leave out --confirm-users")
         run(_restore_parts(session, directory, name, parts, choices))
     else:
         run(_restore_all(session, directory, name, choices))
@@ -137,7 +151,7 @@ async def _restore_parts(
         source: Source
         if scheme_of(where):
             place = await stack.enter_async_context(open_place(where))
-            chosen, source = await backup_with(place, name, client, parts)
+            chosen, source = await backup_with(place, name, parts)
             result["backup"] = facts(chosen, await place.damaged([chosen]))
         else:
             source = await open_directory(path_of(where))

@@ -116,7 +116,8 @@ class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     """Exists in a store that was restored from a backup, or is being restored [C229].
 
     Attributes:
-        backup: identifies the backup. Older versions set it only if ``lacks`` is not empty.
+        backup: identifies the backup, once it is copied. An unfinished restore then waits for its
+            operator to accept ``lacks`` or to confirm the users.
         lacks: what could not be restored. Everything else was.
     """
 

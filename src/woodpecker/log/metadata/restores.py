@@ -21,6 +21,12 @@ async def refuse_unfinished_restore(store: MetadataStore) -> None:
             f"a restore into this store has not finished, because data is missing ({found.lacks[0]}): "
             "delete the store and restore another backup, or repeat the restore with --accept-loss"
         )
+    if found.backup:
+        raise InvalidRequest(
+            "a restore into this store has not finished, because its users are not confirmed: check "
+            "`woodpecker user list` and `woodpecker acl list`, and restore the same backup again "
+            "with --confirm-users"
+        )
     raise InvalidRequest(
         "a restore into this store has not finished, so it may lack logs, channels and users: wait "
         "for the restore, or, if it has failed, delete the store and restore again"

@@ -39,6 +39,7 @@ from woodpecker.streaming.core.replicas.records import (
 )
 from woodpecker.tools.backup.extracting import BackedUpService
 from woodpecker.tools.backup.problems import Losses
+from woodpecker.tools.backup.replicas import in_other_store
 from woodpecker.tools.backup.stored_logs import StoredLog
 
 PUTS_AT_ONCE = 16
@@ -186,6 +187,8 @@ class RestoredReplicas:
             self._losses.note(LOST, [cannot_start(replica, faults)])
         elif is_trimmed and not heads:
             _log.warning("in the backup, %s", cannot_start(replica, faults))
+        elif is_trimmed and all(head.folder.store for head in heads):
+            self._losses.note(LOST, [cannot_start(replica, [*faults, *map(in_other_store, heads)])])
         else:
             for fault in faults:
                 _log.warning("%s is restored without one snapshot: %s", replica, fault)

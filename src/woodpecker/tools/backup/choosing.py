@@ -3,37 +3,29 @@
 from collections.abc import Sequence
 from contextlib import suppress
 
-from woodpecker.app.store.marker import store_id_in
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.log.client import Client
+from woodpecker.log.formats.export_file import DIGEST_BYTES
+from woodpecker.log.formats.records import decode_manifest
 from woodpecker.tools.backup.core.catalog import Finished, number_of
 from woodpecker.tools.backup.extracting import active_channels
 from woodpecker.tools.backup.parts import Parts, check_parts
 from woodpecker.tools.backup.place import BackupRepository
 from woodpecker.tools.backup.sources import Source, open_backup
-from woodpecker.tools.backup.succession import outline_of
 
 
 async def backup_with(
-    place: BackupRepository, name: str | None, client: Client, parts: Parts
+    place: BackupRepository, name: str | None, parts: Parts
 ) -> tuple[Finished, Source]:
     """Choose the backup.
 
     Raises:
         NotFound: it lacks a part. The error names the last backup that has them all.
-        InvalidRequest: no name was given, and older backups have other parts of these names.
+        InvalidRequest: no name was given, and the place has several stores, or older backups have
+            other parts of these names.
     """
-    env, finished = client.environment, (await place.newest()).catalog.finished
-    here = await store_id_in(env.catalog.store), env.url
-    own = [backup for backup in finished if (backup.store_id, backup.source) == here]
-    is_own = name is None and len({backup.store for backup in own}) == 1
-    chosen = await (place.newest_usable(own) if is_own else place.find(name))
-    source = await open_backup(place, chosen)
-    continued = (
-        backup.store for backup in finished if backup.name in (source.index.continues or ())
-    )
-    stores = {chosen.store, *continued}
-    related = [backup for backup in reversed(finished) if backup.store in stores]
+    chosen = await place.find(name)
+    source, finished = await open_backup(place, chosen), (await place.newest()).catalog.finished
+    related = [backup for backup in reversed(finished) if backup.store == chosen.store]
     try:
         check_parts(source, parts)
     except NotFound as error:
@@ -85,5 +77,6 @@ async def _identities(
     for name in sorted(recipes.keys() & parts.logs.values()):
         # The restore reports a damaged recipe if it needs it.
         with suppress(WoodpeckerError):
-            found["log", name] = (await outline_of(place, recipes[name])).tail.log_id
+            tail = (await place.recipe(recipes[name]))[-1]
+            found["log", name] = decode_manifest(tail.payload[DIGEST_BYTES:]).log_id
     return found

@@ -25,7 +25,6 @@ from woodpecker.tools.backup.core.catalog import Chunk, Finished, Running
 from woodpecker.tools.backup.index import Backup, Index, Meter, Origin, Told, encode_index
 from woodpecker.tools.backup.place import CHUNKS_AT_ONCE, UNREADABLE, BackupRepository
 from woodpecker.tools.backup.problems import advice_for, as_one, texts_of
-from woodpecker.tools.backup.succession import continued_by_new
 
 PATIENCE_S = 10.0
 DAY_MS = 86_400_000
@@ -81,7 +80,7 @@ async def back_up_to(
             history = running.name
         backup = replace(backup, lacks=texts_of(problems := problems + vanished))
         origin = replace(origin, history=history, bytes=sum(sizes[name] for name in backup.logs))
-        index = await copies.add_index(env, backup, origin, running.base)
+        index = await uploads.add(encode_index(backup, copies.recipes, origin))
         await uploads.drain()
         finished = Finished(
             name=running.name,
@@ -234,19 +233,6 @@ class _Copies:
     async def discard(self) -> None:
         """Forget the copies so far. A pruning deletes their chunks."""
         self.recipes.clear()
-
-    async def add_index(
-        self, env: Environment, backup: Backup, origin: Origin, base: Finished | None
-    ) -> Chunk:
-        """Write the index, which also says which other stores this one continues."""
-        store, continues = (origin.store_id, origin.source, origin.history), tuple[str, ...]()
-        others = rules.last_of_other_stores((await self._place.newest()).catalog.finished, store)
-        # A store that has just lost something continues none.
-        if others and (base is None or base.store == store):
-            await self._uploads.drain()
-            last = (base.name, self.base) if base and self.base else None
-            continues = await continued_by_new(env, self._place, self.recipes, others, last)
-        return await self._uploads.add(encode_index(backup, self.recipes, origin, continues))
 
     def _is_stored(self, chunk: Chunk) -> bool:
         is_stored = self._sizes.get(chunk.backup, {}).get(chunk.number) == chunk.size

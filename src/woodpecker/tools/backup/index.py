@@ -2,7 +2,7 @@
 
 import base64
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Protocol
@@ -86,16 +86,12 @@ class Origin:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Index:
-    """What a backup holds. In a place, it also has the chunk with the recipe of each log.
-
-    ``continues`` names backups of other stores (``succession.py``). Older versions leave it None.
-    """
+    """What a backup holds. In a place, it also has the chunk with the recipe of each log."""
 
     backup: Backup
     recipes: Mapping[str, Chunk]
     origin: Origin
     digest: str
-    continues: Sequence[str] | None = None
 
 
 def make_empty(directory: Path) -> None:
@@ -115,7 +111,6 @@ def encode_index(
     backup: Backup,
     recipes: Mapping[str, Chunk] | None = None,
     origin: Origin | None = None,
-    continues: Sequence[str] = (),
 ) -> bytes:
     """Encode an index. That of a backup in a place also refers to the recipe of each log."""
     document: dict[str, object] = {
@@ -139,7 +134,6 @@ def encode_index(
         document["recipes"] = {name: recipes[name] for name in backup.logs}
     if origin is not None:
         document["origin"] = asdict(origin)
-        document["continues"] = continues
     return json.dumps(document | {"digest": digest_of(json.dumps(document).encode())}).encode()
 
 
@@ -185,7 +179,6 @@ def parse_index(data: bytes, where: str) -> Index:
             recipes=recipes,
             origin=origin,
             digest=digest,
-            continues=document.get("continues"),
         )
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise Corrupt(f"{where} is not a backup index ({error!r})", where=where) from error

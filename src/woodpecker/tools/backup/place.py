@@ -7,7 +7,7 @@ is lost, the catalog is rebuilt from the backups' indexes.
 """
 
 import logging
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -38,7 +38,6 @@ from woodpecker.tools.backup.core import catalog as rules
 from woodpecker.tools.backup.core import place_format as form
 from woodpecker.tools.backup.core.catalog import Catalog, Chunk, Finished
 from woodpecker.tools.backup.index import Index, is_index, parse_index
-from woodpecker.tools.backup.succession import continues_all
 
 CHUNKS_AT_ONCE, CHUNKS_AHEAD_BYTES = 16, 64 << 20
 CHANGE_TRIES = 24
@@ -258,34 +257,25 @@ class BackupRepository:
             raise NotFound(f"{self.url} holds no finished backup {name!r}: {_LISTS}")
         if not finished:
             raise NotFound(f"{self.url} holds no finished backup")
-        if len({backup.store for backup in finished}) > 1:
-            newest = rules.newest_usable(finished, await self.damaged(finished))
-            if newest is None or not await continues_all(self, newest, finished):
-                raise InvalidRequest(
-                    f"{self.url} holds backups of several stores, and the newest is not known to "
-                    f"continue the others: choose one with --name; {_LISTS}"
-                )
-            _log.warning(
-                "backup %s is of %s, a restored, moved or copied store. The last backup of the "
-                "store before it is --name %s",
-                newest.name, newest.source, rules.last_of_other_stores(finished, newest.store)[-1].name,
-            )  # fmt: skip
-        return await self.newest_usable(finished)
-
-    async def newest_usable(self, backups: Sequence[Finished]) -> Finished:
-        """Return the last of these backups that lacks nothing, as far as is known.
-
-        Raises: Corrupt.
-        """
-        damaged = await self.damaged(backups)
-        chosen = rules.newest_usable(backups, damaged)
+        damaged = await self.damaged(finished)
+        if len(stores := rules.by_store(finished)) > 1:
+            # Nothing tells a store that has replaced a lost one from a copy that is used for tests.
+            newest = (rules.newest_usable(own, damaged) or own[-1] for own in stores.values())
+            choices = ", ".join(
+                f"{one.name} of {one.source or 'an unknown store'}" for one in newest
+            )
+            raise InvalidRequest(
+                f"{self.url} holds backups of several stores, so choose one with --name. The newest "
+                f"are {choices}; {_LISTS}"
+            )
+        chosen = rules.newest_usable(finished, damaged)
         if chosen is None:
             raise Corrupt(
                 f"{self.url} holds no good backup: choose one with --name to restore what it "
                 f"has; {_LISTS}",
                 where=self.url,
             )
-        if chosen != (last := backups[-1]):
+        if chosen != (last := finished[-1]):
             verdict = rules.verdict_of(last, damaged)
             _log.warning("backup %s is %s, so %s is used instead", last.name, verdict, chosen.name)
         return chosen

@@ -44,6 +44,12 @@ LOGS_AT_ONCE = 16
 _log = logging.getLogger("woodpecker.backup")
 
 
+def in_other_store(head: SnapshotHead) -> str:
+    """Say why a backup lacks the parts of a snapshot."""
+    where = f"log {head.folder.log!r} of {head.folder.store}"
+    return f"snapshot {head.number} is in {where}, and a backup copies no other store"
+
+
 class ReplicaCopies:
     """The replicas of one backup.
 
@@ -217,6 +223,8 @@ class ReplicaCopies:
             if fault is None and head.objects and not head.folder.store:
                 log, lacks_log = head.folder.log or hidden, True
                 fault = f"snapshot {head.number} is in log {log!r}, which the backup lacks"
+            elif not fault and head.folder.store and followed.is_trimmed:
+                fault = in_other_store(head)
             faults += [fault] if fault else []
             is_usable |= not fault and followed.continues(head.positions)
         if is_usable or not (followed.is_trimmed or lacks_log):

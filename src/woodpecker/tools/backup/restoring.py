@@ -17,7 +17,9 @@ from woodpecker.log.handle import Log
 from woodpecker.log.rules.manifest import Options, Segment
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.replicas.hidden_log import CLAIM, HiddenLogs
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.backup.expiry import AgeLimits
+from woodpecker.streaming.core.backup.logins import admitted_by
 from woodpecker.streaming.core.replicas.names import vcid_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.tools.backup.core.catalog import Finished
@@ -42,10 +44,12 @@ class Choices:
 
     Attributes:
         accepts_loss: the new store may be used although something could not be restored.
+        confirms_users: everybody who had access at the backup, and is still listed, may have it.
         keeps_expired: as in ``AgeLimits``.
     """
 
     accepts_loss: bool = False
+    confirms_users: bool = False
     keeps_expired: bool | None = None
 
 
@@ -92,6 +96,7 @@ async def restore_all(
         InvalidRequest: the store is in use. Other errors are those of ``client.import_log``.
         Corrupt: the backup lacks something. Everything else is restored, but the store stays
             marked as unfinished [C229].
+        InvalidRequest: the users are not confirmed. The store stays marked in the same way [C1013].
 
     Cancellation: some logs may have been restored. Delete the store and start again.
     """
@@ -113,13 +118,31 @@ async def restore_all(
             error.args = (f"{error}; delete the new store before you try again",)
             raise
     lacks = texts_of(problems)
-    is_finished = choices.accepts_loss or not lacks
-    mark = RestoreRecord(is_finished=is_finished, backup=identity, lacks=lacks)
+    is_short = bool(lacks) and not choices.accepts_loss
+    held = "" if choices.confirms_users else await _unconfirmed_access(records)
+    mark = RestoreRecord(is_finished=not (is_short or held), backup=identity, lacks=lacks)
     await records.change(codec.RESTORE, lambda _: mark)
-    if not is_finished:
-        raise as_one(f"{source.where} cannot be restored whole", problems, IF_LOST)
+    if is_short:
+        advice = f"{IF_LOST}. Besides, {held}" if held else IF_LOST
+        raise as_one(f"{source.where} cannot be restored whole", problems, advice)
+    if held:
+        raise InvalidRequest(
+            f"{source.where} is restored, but the store cannot be used yet: {held}"
+        )
     for text in lacks:
         _log.warning("accepted as lost: %s", text)
+
+
+async def _unconfirmed_access(records: StreamRecords) -> str:
+    """Say whose access has come back, if anybody's has. Nothing shows what was removed since."""
+    names = admitted_by((await records.load(codec.ACCESS)).record or Rules())
+    if not names:
+        return ""
+    return (
+        f"it gives access to {', '.join(names)}, as at the time of the backup. Check `woodpecker "
+        "user list` and `woodpecker acl list` in the new store, take away again what you have "
+        "taken away since, and restore the same backup again with --confirm-users"
+    )
 
 
 async def _refuse_used(client: Client) -> None:

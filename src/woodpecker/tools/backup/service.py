@@ -17,8 +17,6 @@ from woodpecker.log.rules.manifest import Manifest, Options
 from woodpecker.log.rules.options import make_options
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.channels import VCID_BLOCK
-from woodpecker.streaming.core.access.grants import Rules
-from woodpecker.streaming.core.access.names import GROUP
 from woodpecker.streaming.core.backup.expiry import AgeLimits
 from woodpecker.streaming.core.backup.extracting import add_empty, empty_fold
 from woodpecker.streaming.core.backup.history import term_after_restore
@@ -101,21 +99,7 @@ async def restore_service(
         for name, record in prepared.channels.items()
     }
     await _put_records(env.catalog.store, {**backup.records, **channels}, logs, term)
-    _name_users(one_of(backup.records, codec.ACCESS) or Rules())
     return problems
-
-
-def _name_users(rules: Rules) -> None:
-    """Neither a backup nor a new store can know who has been removed since."""
-    allowed = (acl.subject for acl in rules.acls if not acl.is_deny)
-    groups = (GROUP + name for name in rules.groups)
-    if names := dict.fromkeys((*rules.users, *groups, *allowed)):
-        _log.warning(
-            "this brings back the access of %s, as it was at the backup. Before you start the "
-            "service, check `woodpecker user list` and `woodpecker acl list`, and remove again the "
-            "users, keys, grants and ACLs that you have removed since",
-            ", ".join(names),
-        )
 
 
 def _fold_instead(backup: Backup, lost: PchannelRecord, now_us: int) -> Fold:

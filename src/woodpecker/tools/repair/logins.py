@@ -1,10 +1,12 @@
 """Keeps a repair from admitting strangers, or anybody whose access has been taken away."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from woodpecker.log.environment import Environment
 from woodpecker.log.rules.recovery_holds import RecoveryHold
 from woodpecker.streaming.core.access.grants import LoginHold, Rules
+from woodpecker.streaming.core.backup.logins import admitted_by
 from woodpecker.streaming.core.backup.notes import safe_rules, within
 from woodpecker.streaming.metadata.access import KNOWN_MS, AccessRecords
 from woodpecker.streaming.metadata.notes import notes_of
@@ -71,8 +73,8 @@ def _withdrawals(before: Rules, after: Rules) -> Iterator[str]:
 
 async def check_users(env: Environment) -> Findings:
     """Report a problem if old metadata may have access that nothing confirms [C1013]."""
-    rules = await _access(env).load()
-    is_known = not (rules.users or rules.groups) and all(acl.is_deny for acl in rules.acls)
+    # A repair makes a secret for a service that has lost its own, so a secret alone proves nothing.
+    is_known = not admitted_by(replace(await _access(env).load(), secrets=()))
     return Findings(problems=[] if is_known or await notes_of(env).access() else [UNCONFIRMED])
 
 

@@ -126,7 +126,7 @@ def test_the_store_is_read_and_written(unpacked):
 @pytest.mark.parametrize("source", ["backup", "place"])
 def test_its_backups_are_restored(unpacked, source):
     cli, path = Cli(str(unpacked / "restored")), unpacked / source
-    done = cli("restore", path.as_uri() if source == "place" else str(path))
+    done = cli("restore", "--confirm-users", path.as_uri() if source == "place" else str(path))
     assert done.exit_code == 0, done.output
     assert users_of(cli) == ["stays"]
     asyncio.run(check(unpacked, "restored"))

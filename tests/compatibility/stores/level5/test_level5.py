@@ -102,7 +102,7 @@ async def test_everything_is_there(unpacked, source):
     recorded = json.loads((unpacked / "contents.json").read_text())
     if source == "backup":
         store.rename(unpacked / "original")
-        ask(store, "restore", str(unpacked / "backup"))
+        ask(store, "restore", "--confirm-users", str(unpacked / "backup"))
     server = up(unpacked)
     server.argv += ["--workers", "1", "--kafka", "127.0.0.1:0"]
     try:

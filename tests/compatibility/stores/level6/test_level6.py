@@ -90,7 +90,12 @@ async def test_everything_is_there(unpacked, source):
     if source != "store":
         store.rename(unpacked / "original")
         backup = unpacked / source
-        ask(store, "restore", backup.as_uri() if source == "place" else str(backup))
+        ask(
+            store,
+            "restore",
+            "--confirm-users",
+            backup.as_uri() if source == "place" else str(backup),
+        )
     await check_snapshot(store)
     server = up(unpacked)
     server.argv += ["--workers", "1", "--kafka", "127.0.0.1:0"]

@@ -55,11 +55,9 @@ async def test_the_restored_store_keeps_a_deleted_log_until_its_hold_is_gone(unp
         await check(store)
 
 
-async def test_both_backups_are_restored_and_the_second_continues_the_first(unpacked):
+async def test_both_backups_are_restored(unpacked):
     async with backup.open_place((unpacked / "place").as_uri()) as place:
         first, second = (await place.newest()).catalog.finished
-        assert (await place.index(second)).continues == [first.name]
-        assert await place.find(None) == second
         for saved in (first, second):
             assert json.loads(bytes(await place.read(saved.index)))["format"] == 5
             async with wp.connect(unpacked / saved.name) as store:

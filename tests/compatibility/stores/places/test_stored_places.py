@@ -33,5 +33,6 @@ def test_every_backup_is_restored(packed, tmp_path):
         assert new("restore", place, "--name", name).exit_code == 0
         assert asyncio.run(contents(new.store)) == entries
     new.ok("backup", place)
-    assert anybody.json("backups", "prune", place, "--keep", "1")["removed"] == names[:1]
+    pruned = anybody.json("backups", "prune", place, "--keep", "1", "--all-stores", "--yes")
+    assert pruned["removed"] == names[:1]
     assert len(anybody.json("backups", "verify", place)["backups"]) == 2

@@ -43,7 +43,7 @@ async def service(request, tmp_path):
         archive.extractall(tmp_path, filter="fully_trusted")
     if request.param == "backup":
         (tmp_path / "store").rename(tmp_path / "original")
-        ask(tmp_path / "store", "restore", str(tmp_path / "backup"))
+        ask(tmp_path / "store", "restore", "--confirm-users", str(tmp_path / "backup"))
     server = up(tmp_path)
     server.argv += ["--kafka", "127.0.0.1:0"]
     try:

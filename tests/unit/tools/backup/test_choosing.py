@@ -16,21 +16,22 @@ pytestmark = pytest.mark.usefixtures("no_threads")
 
 async def chosen_for(here, *logs, name=None):
     parts = Parts(logs={one: one for one in logs})
-    return (await backup_with(here.place(), name, here.store, parts))[0].name
+    return (await backup_with(here.place(), name, parts))[0].name
 
 
 @on_virtual_time
-async def test_a_store_gets_its_own_backups_in_a_place_that_it_shares():
+async def test_a_place_that_stores_share_needs_a_name():
     async with site() as here, site(VirtualRuntime(2)) as other:
         other.bucket, other.store.environment.url = here.bucket, "s3://bucket/other"
         await here.append("log", 1)
         await other.append("theirs", 1)
         old, own, theirs = [(await one.back_up()).name for one in (here, here, other)]
-        assert await chosen_for(here, "log") == own
+        with pytest.raises(wp.InvalidRequest, match=f"--name.* {own} of .*/wal, {theirs} of"):
+            await chosen_for(here, "log")
         assert await chosen_for(here, "log", name=old) == old
         assert await chosen_for(here, "theirs", name=theirs) == theirs
         with pytest.raises(wp.NotFound, match=r"no log 'theirs': it has log$"):
-            await chosen_for(here, "theirs")
+            await chosen_for(here, "theirs", name=own)
 
 
 @on_virtual_time
@@ -52,11 +53,20 @@ async def test_the_last_backup_with_a_deleted_log_or_a_namesake_is_named():
             ("b", names[2]),
             ("a", names[1]),
         ]
+        with pytest.raises(wp.NotFound, match=f"--name {names[1]}$"):
+            await chosen_for(here, "same", "gone")
+
+
+@on_virtual_time
+async def test_a_restored_copy_never_stands_in_for_its_original():
+    async with site() as here:
+        await here.append("orders", 1)
+        original = await here.back_up()
         async with here.restored() as here.store:
-            here.store.environment.url = "s3://bucket/restored"
+            await here.append("orders", 1)
             await here.back_up()
-            with pytest.raises(wp.NotFound, match=f"--name {names[1]}$"):
-                await chosen_for(here, "same", "gone")
+        with pytest.raises(wp.InvalidRequest, match=f"several stores.*--name.*{original.name}"):
+            await here.place().find(None)
 
 
 @pytest.mark.parametrize("change", ["writer", "trimmed", "other entries"])

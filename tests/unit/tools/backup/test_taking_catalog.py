@@ -123,20 +123,6 @@ def test_the_newest_usable_backup_is_not_known_to_lack_anything(verdicts, chosen
     assert number(rules.newest_usable(*history(verdicts))) == chosen
 
 
-@pytest.mark.parametrize(
-    ("verdicts", "last"),
-    [
-        ("good GOOD good GOOD", [3, 4]),
-        ("good GOOD GOOD good INCOMPLETE", [3, 4]),
-        ("good INCOMPLETE INCOMPLETE", [1, 3]),
-    ],
-)
-def test_another_store_is_represented_by_its_last_complete_backup(verdicts, last):
-    own = finished(9, history="day-time-9")
-    found = rules.last_of_other_stores([*history(verdicts)[0], own], own.store)
-    assert [number(one) for one in found] == last
-
-
 def test_an_older_backup_that_is_not_one_moment_replaces_no_good_one():
     good, torn = finished(1), finished(2, caveat="it is not one moment")
     assert rules.verdict_of(torn, ()) is rules.BackupVerdict.INCOMPLETE

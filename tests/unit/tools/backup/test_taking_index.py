@@ -38,10 +38,10 @@ def edited(*without, **fields):
 def test_an_index_keeps_every_field_and_only_the_recipes_of_its_logs():
     recipes = {"a": Chunk("n-1", 2, 3, "d"), "b": Chunk("n-2", 4, 5, "e")}
     origin = Origin(store_id="id", source="url", history="n-1", started_ms=7, bytes=8)
-    data = encode_index(FULL, recipes | {"c": Chunk("n-2", 6, 7, "f")}, origin, ["n-0"])
+    data = encode_index(FULL, recipes | {"c": Chunk("n-2", 6, 7, "f")}, origin)
     found = parse_index(data, "here")
     assert (found.backup, found.recipes, found.origin) == (FULL, recipes, origin)
-    assert (found.continues, found.digest) == (["n-0"], json.loads(data)["digest"])
+    assert found.digest == json.loads(data)["digest"]
     assert indexes.is_index(data)
 
 
@@ -49,7 +49,7 @@ def test_an_index_of_the_first_versions_counts_as_unchecked():
     data = edited("digest", "is_checked", "tails", "caveat", "lacks", "short_logs")
     found = parse_index(data, "here")
     old = replace(EMPTY, logs=FULL.logs, records=FULL.records, checkpoints=FULL.checkpoints)
-    assert (found.backup, found.recipes, found.origin, found.continues) == (old, {}, Origin(), None)
+    assert (found.backup, found.recipes, found.origin) == (old, {}, Origin())
 
 
 @pytest.mark.parametrize(

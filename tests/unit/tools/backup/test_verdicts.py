@@ -158,10 +158,6 @@ async def test_a_copy_of_a_store_counts_as_another_store(change):
         last = await here.back_up()
         await backup.prune(here.place(), keep=1)
         assert await here.names() == [original.name, last.name]
-        if change == "another URL":
-            # It has all that the original had, so nothing tells it from a store that has moved.
-            assert await here.place().find(None) == last
-            return
         with pytest.raises(wp.InvalidRequest, match=r"several stores.*--name"):
             await here.place().find(None)
 

@@ -184,12 +184,15 @@ async def test_a_backup_without_the_users_log_is_incomplete(trim):
 
 
 @on_virtual_time
-async def test_a_backup_names_a_log_of_another_store(caplog):
+async def test_snapshots_in_another_store_are_missed_once_the_channel_is_trimmed(caplog):
     async with database() as db, wp.connect("memory://", runtime=db.env.runtime) as other:
         db.log = await other.create_log("far")
-        await db.save("abc")
+        await db.save("abc", trim=False)
         await db.site.back_up()
         assert "back up log 'far' of memory://" in caplog.text
+        await db.save("def")
+        with pytest.raises(wp.Corrupt, match=r"incomplete.*log 'far' of memory://"):
+            await db.site.back_up()
 
 
 @on_virtual_time
@@ -260,8 +263,10 @@ async def test_a_restored_store_and_its_original_leave_each_others_parts_in_anot
     async with database() as db, wp.connect("memory://", runtime=db.env.runtime) as other:
         db.log = await other.create_log("far")
         await db.save("abc")
-        await db.site.back_up()
-        async with db.restored() as copy, copy.running():
+        with pytest.raises(wp.Corrupt, match="incomplete"):
+            await db.site.back_up()
+        (name,) = await db.site.names()
+        async with db.restored(name, accepts_loss=True) as copy, copy.running():
             copy.log = db.log
             await copy.save("xyz")
             assert await db.state() == "abc"

@@ -129,8 +129,11 @@ async def test_a_copy_never_deletes_its_originals_parts_in_another_store(caplog)
     async with database() as db, wp.connect("memory://", runtime=db.env.runtime) as other:
         db.log = await other.create_log("far")
         await db.save("abc")
-        await db.site.back_up()
-        await db.bring_back("copy")
+        with pytest.raises(wp.Corrupt, match="incomplete"):
+            await db.site.back_up()
+        with pytest.raises(wp.Corrupt, match=r"log 'far'.*--accept-loss"):
+            await db.bring_back("copy")
+        await db.bring_back("copy", accepts_loss=True)
         assert "are in log 'far' of memory://" in caplog.text
         await db.save("def", "copy")
         assert (await db.state("copy"), await db.state()) == ("abcdef", "abc")

@@ -131,16 +131,12 @@ def newest_usable(backups: Iterable[Finished], damaged: Container[str]) -> Finis
     )
 
 
-def last_of_other_stores(
-    backups: Iterable[Finished], store: tuple[str, str, str]
-) -> list[Finished]:
-    """Return each other store's last complete backup, or else its last one. The oldest comes first."""
-    last = {
-        backup.store: backup
-        for backup in sorted(backups, key=lambda backup: not backup.is_incomplete)
-    }
-    last.pop(store, None)
-    return sorted(last.values(), key=lambda backup: number_of(backup.name))
+def by_store(backups: Iterable[Finished]) -> dict[tuple[str, str, str], list[Finished]]:
+    """Group backups by their store, and keep their order."""
+    stores: dict[tuple[str, str, str], list[Finished]] = {}
+    for backup in backups:
+        stores.setdefault(backup.store, []).append(backup)
+    return stores
 
 
 def begin(
