@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from woodpecker.log.replicas.replica import Replica
     from woodpecker.log.write.writer import LogWriter
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
-    from woodpecker.streaming.core.values import Position, Where
+    from woodpecker.streaming.core.values import Boundary, Position, Where
     from woodpecker.tables.schemas.registry import SchemaRegistry
 
 __version__ = "0.8.0.dev0"
@@ -51,6 +51,7 @@ __all__ = [
     "Aborted",
     "AlreadyExists",
     "Batch",
+    "Boundary",
     "Client",
     "Closed",
     "Conflict",
@@ -84,6 +85,7 @@ __all__ = [
 
 _HOMES = {
     "Batch": "woodpecker.log.read.batch",
+    "Boundary": "woodpecker.streaming.core.values",
     "Client": "woodpecker.log.client",
     "Cursor": "woodpecker.log.cursor",
     "Entry": "woodpecker.log.entry",

@@ -62,7 +62,7 @@ CHAPTERS = {
     ),
     "Arrow tables": ("tables.arrow.stream.ArrowStream", "SchemaRegistry"),
     "Messages and values": (
-        "Message", "Position", "Tick", "TickSignal", "Where", "streaming.Compaction",
+        "Message", "Position", "Boundary", "Tick", "TickSignal", "Where", "streaming.Compaction",
         "streaming.BroadcastOrigin",
     ),
     "Results": (

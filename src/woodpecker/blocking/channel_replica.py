@@ -11,7 +11,7 @@ from woodpecker.log.replicas.places import Run, run_here
 from woodpecker.streaming.client.replicas import replica
 from woodpecker.streaming.client.replicas.transacting import Writes
 from woodpecker.streaming.client.write.conditions import Reads
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import Boundary, Position
 
 
 def log_and_runner(log: blocking.Log | None) -> tuple[Log | None, Run]:
@@ -37,13 +37,13 @@ class ChannelReplica(Shown, Handle):
         self._portal = portal
 
     @property
-    def positions(self) -> list[Position]:
-        """A position for each partition. The state contains all messages below them."""
+    def positions(self) -> list[Boundary]:
+        """A boundary for each partition. The state contains all messages below them."""
         return self._inner.positions
 
     @property
     def bookmark(self) -> str:
-        """A string for the state's place in all partitions, which every replica of the channel accepts."""
+        """A string with those boundaries, which every replica of the channel accepts."""
         return self._inner.bookmark
 
     @property

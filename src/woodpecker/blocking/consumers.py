@@ -19,7 +19,7 @@ from woodpecker.streaming.client.queues.runner import MAX_RETRY_DELAY_S, RETRY_D
 from woodpecker.streaming.client.queues.worker import SharedMessage
 from woodpecker.streaming.client.read import deliveries
 from woodpecker.streaming.client.subscriptions import subscription as subscription_module
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import Boundary, Position
 
 
 class Consumption[T](Walk[T]):
@@ -33,8 +33,8 @@ class Consumption[T](Walk[T]):
         assert isinstance(self._inner, deliveries.Consumption | deliveries.BatchConsumption)
         self._portal.call(self._inner.catch_up(point, timeout_s=timeout_s))
 
-    def positions(self) -> list[Position]:
-        """Return a position for each partition, directly after all that the iterator has yielded."""
+    def positions(self) -> list[Boundary]:
+        """Return a boundary for each partition, directly after all that the iterator has yielded."""
         assert isinstance(self._inner, deliveries.Consumption | deliveries.BatchConsumption)
         return self._portal.call(self._inner.positions())
 
@@ -75,10 +75,10 @@ class Subscription(Shown, Handle, Taking[Message]):
         return self._inner.name
 
     @property
-    def position(self) -> Position:
+    def position(self) -> Boundary:
         """The position below which everything is acknowledged. The next consumer starts there."""
 
-        async def look() -> Position:
+        async def look() -> Boundary:
             return self._inner.position
 
         return self._portal.call(look())

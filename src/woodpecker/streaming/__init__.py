@@ -30,13 +30,14 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.trimming import ChannelTrim
     from woodpecker.streaming.client.write.producer import Producer, Transaction
     from woodpecker.streaming.core.broadcast_origin import BroadcastOrigin
-    from woodpecker.streaming.core.values import Position, Where
+    from woodpecker.streaming.core.values import Boundary, Position, Where
     from woodpecker.streaming.standalone import Standalone
     from woodpecker.tables.iceberg import Appended
 
 __all__ = [
     "Appended",
     "BatchConsumption",
+    "Boundary",
     "BroadcastOrigin",
     "Channel",
     "ChannelReplica",
@@ -69,6 +70,7 @@ __all__ = [
 _HOMES = {
     "Appended": "woodpecker.tables.iceberg",
     "BatchConsumption": "woodpecker.streaming.client.read.deliveries",
+    "Boundary": "woodpecker.streaming.core.values",
     "BroadcastOrigin": "woodpecker.streaming.core.broadcast_origin",
     "Channel": "woodpecker.streaming.client.channel",
     "ChannelReplica": "woodpecker.streaming.client.replicas.replica",

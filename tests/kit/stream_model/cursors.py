@@ -254,7 +254,7 @@ class CursorModel(Model[State]):
             got = holder._replace(got=holder.got + 1)
             yield ("holder", number, "gets a message"), self._with(state, number, got)
         elif self.rules.progress:
-            acks.progress(stands)
+            acks.progress(stands.before())
         for place in range(holder.got):
             if not holder.acked & (1 << place) and not acks.is_known(messages[place]):
                 did = holder._replace(acked=holder.acked | 1 << place)

@@ -78,7 +78,7 @@ def test_the_stored_string_of_a_boundary_stays_one():
     text = "p1.mM0E0gbT__ma6Ndnf_3NBLAHKgPPAAZkLlPzcAA5zHdl"
     assert PLACED.after().to_string() == text
     found = Position.from_string(text)
-    assert (found, found.tick, found.is_boundary) == (PLACED.after(), PLACED.tick, True)
+    assert (found, found.tick, type(found)) == (PLACED.after(), PLACED.tick, wp.Boundary)
 
 
 def test_a_stored_string_stays_valid_and_any_damage_is_refused():

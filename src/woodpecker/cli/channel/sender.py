@@ -59,10 +59,10 @@ def condition_of(
     if reads and reads_all:
         raise InvalidRequest("--reads-all covers every key: leave out --reads")
     keys = [key.encode(errors="surrogateescape") for key in reads]
-    return Condition(_place_in(text), "all" if reads_all else keys)
+    return Condition(_since_in(text), "all" if reads_all else keys)
 
 
-def _place_in(text: str) -> str | Position:
+def _since_in(text: str) -> str | Position:
     from woodpecker.streaming.core.bookmarks import read_bookmark
 
     with suppress(InvalidRequest):

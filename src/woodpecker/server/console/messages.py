@@ -218,7 +218,7 @@ async def _newest(
     """Read ever larger ranges before the end, until one has enough messages."""
     end = await channel.read_point(stable=True)
     if asked.before:
-        end = min(end, _position(asked.before))
+        end = min(end, _position(asked.before).before())
     wanted = Filter(asked, backend.decoding.of(asked.name))
 
     async def read_last(seqs: int) -> tuple[Newest, int]:

@@ -48,7 +48,7 @@ from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.core.channels.protection import is_protected
 from woodpecker.streaming.core.channels.topic_policy import policy_of
-from woodpecker.streaming.core.values import ANYTHING, Position, Where
+from woodpecker.streaming.core.values import ANYTHING, Boundary, Position, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ReadPoint
 from woodpecker.tables.arrow import (
@@ -657,7 +657,7 @@ class Channel(ChannelAdmin):
             admin_of=self._admin_of,
         )  # fmt: skip
 
-    async def read_point(self, *, stable: bool = False) -> Position:
+    async def read_point(self, *, stable: bool = False) -> Boundary:
         """Return how far you must read to see every message that the server has acknowledged.
 
         It covers all messages, from any producer, that were acknowledged before this call. Pass it
@@ -756,6 +756,6 @@ def consume_until(
     return BatchConsumption.over(ChannelDeliveries(lanes, layout, asked, None, stops))
 
 
-def _position_of(info: ChannelInfo, point: ReadPoint, *, stable: bool) -> Position:
+def _position_of(info: ChannelInfo, point: ReadPoint, *, stable: bool) -> Boundary:
     position = point.stable if stable and point.stable is not None else point.position
     return position.boundary_of(replace(origin_of(info), created_tick=point.created_tick))

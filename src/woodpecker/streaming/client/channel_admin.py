@@ -19,7 +19,7 @@ from woodpecker.streaming.client.subscriptions.admin import (
     sum_of,
 )
 from woodpecker.streaming.client.trimming import ChannelTrim, all_of, trim
-from woodpecker.streaming.core.values import Position, Start
+from woodpecker.streaming.core.values import Boundary, Position, Start
 
 
 class ChannelAdmin(QueueAdmin):
@@ -39,7 +39,7 @@ class ChannelAdmin(QueueAdmin):
         """
         found = await together(SubscriptionAdmin.all, await self._admins())
         states = [
-            replace(state, partition=at, position=self._placed(state.position, at))
+            replace(state, partition=at, position=self._with_origin(state.position, at))
             for at, partition_states in enumerate(found)
             for state in partition_states
         ]
@@ -73,7 +73,7 @@ class ChannelAdmin(QueueAdmin):
         begin, admins = await self._from(start)
         return sum_of(await together(lambda admin: admin.count_from(begin, count_for_s), admins))
 
-    async def reset_subscription(self, cursor: str, start: StartInput) -> Position:
+    async def reset_subscription(self, cursor: str, start: StartInput) -> Boundary:
         """Move a subscription to ``start``, which takes the same values as in ``consume``.
 
         A consumer that has an ordinary subscription open gets ``Fenced``. The workers of a shared
@@ -90,7 +90,9 @@ class ChannelAdmin(QueueAdmin):
         begin, admins = await self._from(start)
         if admins[1:] and any(queue.is_ordered for queue in await admins[0].queues(cursor)):
             await together(lambda admin: admin.check_key_order(cursor, begin), admins)
-        return self._placed((await together(lambda admin: admin.reset(cursor, begin), admins))[0])
+        return self._with_origin(
+            (await together(lambda admin: admin.reset(cursor, begin), admins))[0]
+        )
 
     async def trim(
         self,
@@ -127,7 +129,7 @@ class ChannelAdmin(QueueAdmin):
         begin, admins = await self._from(before)
         trim_one = partial(trim, start=begin, dry_run=dry_run, force=force, count_for_s=count_for_s)
         result = all_of(await together(trim_one, admins))
-        return replace(result, position=self._placed(result.position))
+        return replace(result, position=self._with_origin(result.position))
 
     async def delete_subscription(self, cursor: str) -> None:
         """Delete a subscription if it exists, so that it stops holding back retention."""
@@ -170,7 +172,7 @@ class ChannelAdmin(QueueAdmin):
         env, layout = self._env, self._layout
         await descriptions.delete_replica(env, layout, name, force=force, missing_ok=missing_ok)
 
-    def _placed(self, position: Position, index: int = 0) -> Position:
+    def _with_origin(self, position: Position, index: int = 0) -> Boundary:
         return position.boundary_of(origin_of(self._layout.partitions[index]))
 
     async def _progress(self, cursor: str) -> SubscriptionProgress:

@@ -15,6 +15,7 @@ from woodpecker.streaming.core.message_ids import message_id
 from woodpecker.streaming.core.values import (
     TOMBSTONE,
     TYPE_MAX_CHARS,
+    Boundary,
     PartitionId,
     Position,
     Properties,
@@ -60,7 +61,7 @@ class TickSignal(_TickTuple):
     """
 
     # It is no field of the tuple, which released programs unpack and compare.
-    position: Position | None = None
+    position: Boundary | None = None
 
 
 class PropertyDict(dict[bytes, bytes]):

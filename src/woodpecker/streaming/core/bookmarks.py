@@ -1,4 +1,4 @@
-"""A bookmark: one string for a place in all partitions. Users store it, so it is a stored format.
+"""A bookmark: one string with a boundary for each partition. Users store it, so it is a stored format.
 
 It is ``b1.`` and then, in URL-safe Base64 without padding, a raw DEFLATE stream followed by its
 CRC-32 in four bytes. The stream holds a msgpack array: the number of messages, ten columns with a
@@ -21,7 +21,7 @@ from typing import NamedTuple
 from msgspec import Struct, msgpack
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.core.values import PartitionId, Position, position_in
+from woodpecker.streaming.core.values import Boundary, PartitionId, boundary_in
 
 PREFIX = "b1."
 MAX_CHARS = MAX_UNPACKED_BYTES = 1 << 20
@@ -50,7 +50,7 @@ class Bookmark(NamedTuple):
         replica: the name of the replica that had the state, or "".
     """
 
-    positions: list[Position]
+    positions: list[Boundary]
     tombstones: list[tuple[int, int]]
     messages: int
     is_astride: bool = False
@@ -58,7 +58,7 @@ class Bookmark(NamedTuple):
 
 
 def bookmark_of(
-    positions: Iterable[Position],
+    positions: Iterable[Boundary],
     tombstones: Sequence[tuple[int, int]] = (),
     messages: int = 0,
     replica: str = "",
@@ -86,7 +86,7 @@ def bookmark_of(
     return _text_of(zlib.compress(stored, wbits=_RAW_DEFLATE))
 
 
-def positions_in(text: str) -> list[Position]:
+def positions_in(text: str) -> list[Boundary]:
     """Return the positions of a bookmark. Raises: as ``read_bookmark``."""
     return read_bookmark(text).positions
 
@@ -127,7 +127,7 @@ def _decode(text: str) -> Bookmark:
         if number <= last or min(counts) < 0 or max(number, *counts) >= 1 << 63:
             raise ValueError(text)
         origin, last, (end_seq, end_index) = PartitionId(vcid, number, created), number, end
-        found.positions.append(position_in(origin, seq, index, tick, seq - span, term))
+        found.positions.append(boundary_in(origin, seq, index, tick, seq - span, term))
         found.tombstones.append((end_seq, end_index))
     if not found.positions:
         raise ValueError(text)

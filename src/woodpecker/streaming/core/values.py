@@ -1,6 +1,6 @@
 """The values that users and the service share: positions, starts, ends and filters."""
 
-from dataclasses import astuple, field, fields, replace
+from dataclasses import astuple, field, fields
 from enum import StrEnum
 from itertools import repeat, starmap
 from reprlib import repr as brief
@@ -65,12 +65,14 @@ _BOUNDARY_TICKS = -3
 
 class _WithOrigin:
     # The origin is no field of ``Position``, because released programs unpack and store the fields.
-    __slots__ = ("_is_boundary", "_origin")
+    __slots__ = ("_origin",)
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Position(_WithOrigin):
-    """The place of a message in its partition. Positions are ordered by ``seq`` and ``index``.
+    """Where a message is in its partition. Positions are ordered by ``seq`` and ``index``.
+
+    A position that only says how far something has come is a ``Boundary``.
 
     To resume a read later, store ``to_string()`` or a pickle. Both keep the partition that the
     position came from, so any other partition refuses it, even that of a channel that was created
@@ -95,12 +97,13 @@ class Position(_WithOrigin):
     low: int = field(default=-1, compare=False)
     term: int = field(default=0, compare=False)
 
-    def after(self) -> Position:
-        """Return the position directly after this one, at which to resume reading."""
-        following = replace(self, index=self.index + 1)
-        object.__setattr__(following, "_origin", self.origin)
-        object.__setattr__(following, "_is_boundary", True)
-        return following
+    def after(self) -> Boundary:
+        """Return the boundary directly after this message, at which to resume reading."""
+        return boundary_in(self.origin, self.seq, self.index + 1, self.tick, self.low, self.term)
+
+    def before(self) -> Boundary:
+        """Return the boundary directly before this message."""
+        return self.boundary_of(self.origin)
 
     @property
     def partition(self) -> int | None:
@@ -116,23 +119,16 @@ class Position(_WithOrigin):
         """Internal: return the same position with this origin."""
         return position_in(origin, self.seq, self.index, self.tick, self.low, self.term)
 
-    @property
-    def is_boundary(self) -> bool:
-        """Internal: whether it only ends what was read, so its own message has not been seen."""
-        return getattr(self, "_is_boundary", False)
-
-    def boundary_of(self, origin: PartitionId | None) -> Position:
-        """Internal: return the same position with this origin, as the end of what was read."""
-        boundary = self.of(origin)
-        object.__setattr__(boundary, "_is_boundary", True)
-        return boundary
+    def boundary_of(self, origin: PartitionId | None) -> Boundary:
+        """Internal: do the same as ``before``, and give the result this origin."""
+        return boundary_in(origin, self.seq, self.index, self.tick, self.low, self.term)
 
     def to_string(self) -> str:
         """Return a short, URL-safe string from which ``from_string`` restores the position."""
         from woodpecker.streaming.core.position_text import text_of  # noqa: PLC0415  commands start faster
 
         origin = () if self.origin is None else astuple(self.origin)
-        tick = _BOUNDARY_TICKS - self.tick if origin and self.is_boundary else self.tick
+        tick = _BOUNDARY_TICKS - self.tick if isinstance(self, Boundary) else self.tick
         return text_of([*map(int, (self.seq, self.index, tick, self.low, self.term)), *origin])
 
     @staticmethod
@@ -145,16 +141,12 @@ class Position(_WithOrigin):
         from woodpecker.streaming.core.position_text import numbers_in  # noqa: PLC0415  likewise
 
         match numbers_in(text):
-            case [seq, index, tick, low, term]:
-                return Position(seq, index, tick, low, term)
-            case [seq, index, tick, low, term, vcid, number, created] if (
-                0 <= min(vcid, number, created) <= max(vcid, number, created) < 1 << 63
+            case [seq, index, tick, low, term, *rest] if len(rest) in (0, 3) and all(
+                0 <= number < 1 << 63 for number in rest
             ):
-                origin = PartitionId(vcid, number, created)
+                origin = PartitionId(*rest) if rest else None
                 if tick < -1:
-                    return Position(seq, index, _BOUNDARY_TICKS - tick, low, term).boundary_of(
-                        origin
-                    )
+                    return boundary_in(origin, seq, index, _BOUNDARY_TICKS - tick, low, term)
                 return position_in(origin, seq, index, tick, low, term)
         raise InvalidRequest(
             f"{brief(text)} is not a position, or is damaged: give all of what to_string() returned"
@@ -163,9 +155,7 @@ class Position(_WithOrigin):
     def __getstate__(self) -> list[Any]:
         # Older versions load the fields, of which a subclass may have more, and ignore what follows.
         values = [getattr(self, spec.name) for spec in fields(self)]
-        if self.origin is None:
-            return values
-        return [*values, astuple(self.origin), *([True] if self.is_boundary else [])]
+        return values if self.origin is None else [*values, astuple(self.origin)]
 
     def __setstate__(self, state: list[Any]) -> None:
         own = fields(self)
@@ -173,7 +163,68 @@ class Position(_WithOrigin):
             object.__setattr__(self, spec.name, value)
         for origin in state[len(own) :][:1]:
             object.__setattr__(self, "_origin", PartitionId(*origin))
-        object.__setattr__(self, "_is_boundary", state[len(own) + 1 :][:1] == [True])
+        if state[len(own) + 1 :][:1] == [True] and type(self) is Position:
+            object.__setattr__(self, "__class__", Boundary)
+
+
+class Boundary(Position):
+    """A position between two messages, which says how far something has read or written.
+
+    Read points, the positions of readers, subscriptions and replicas, and the results of
+    ``Position.after`` and ``Position.before`` are boundaries. Everything below a boundary is
+    covered, but a message with the same ``seq`` and ``index`` is not. The two still compare as
+    equal. ``to_string()`` and pickles keep the class.
+    """
+
+    __slots__ = ()
+
+    def after(self) -> Boundary:
+        """Return this boundary, because it has no message to pass."""
+        return self
+
+    def before(self) -> Boundary:
+        """Return this boundary."""
+        return self
+
+    def of(self, origin: PartitionId | None) -> Boundary:
+        """Internal: return the same boundary with this origin."""
+        return boundary_in(origin, self.seq, self.index, self.tick, self.low, self.term)
+
+    # The methods of a dataclass compare only instances of the very same class.
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Position):
+            return NotImplemented
+        return self.seq == other.seq and self.index == other.index
+
+    def __hash__(self) -> int:
+        return hash((self.seq, self.index))
+
+    def __lt__(self, other: Position) -> bool:
+        if not isinstance(other, Position):
+            return NotImplemented
+        return (self.seq, self.index) < (other.seq, other.index)
+
+    def __le__(self, other: Position) -> bool:
+        if not isinstance(other, Position):
+            return NotImplemented
+        return (self.seq, self.index) <= (other.seq, other.index)
+
+    def __gt__(self, other: Position) -> bool:
+        if not isinstance(other, Position):
+            return NotImplemented
+        return (self.seq, self.index) > (other.seq, other.index)
+
+    def __ge__(self, other: Position) -> bool:
+        if not isinstance(other, Position):
+            return NotImplemented
+        return (self.seq, self.index) >= (other.seq, other.index)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if self.origin is None:
+            return Boundary, astuple(self)
+        # The stored form is a position with a mark, which the previous release can load too.
+        return Position, (self.seq,), [*self.__getstate__(), True]
 
 
 class _Unfrozen(_WithOrigin):
@@ -190,6 +241,17 @@ def position_in(
     made.seq, made.index, made.tick = seq, index, tick
     made.low, made.term, made._origin = low, term, origin  # noqa: SLF001  a class of this module
     made.__class__ = Position
+    return made  # type: ignore[no-any-return]  # it has just become one
+
+
+def boundary_in(
+    origin: PartitionId | None, seq: int, index: int, tick: int, low: int, term: int
+) -> Boundary:
+    """Return a boundary that knows its partition."""
+    made: Any = _Unfrozen()
+    made.seq, made.index, made.tick = seq, index, tick
+    made.low, made.term, made._origin = low, term, origin  # noqa: SLF001  a class of this module
+    made.__class__ = Boundary
     return made  # type: ignore[no-any-return]  # it has just become one
 
 

@@ -9,6 +9,7 @@ from woodpecker.log.rules.reading import absolute
 from woodpecker.streaming.client.messages import Tick
 from woodpecker.streaming.core.values import (
     NO_STOP,
+    Boundary,
     EndForm,
     Position,
     Start,
@@ -95,11 +96,11 @@ def parse_starts(start: StartsInput, now_us: int) -> Start | dict[int, Start]:
     return {index: parse_start(absolute(where, now_us)) for index, where in start.items()}
 
 
-def position_of(start: Start) -> Position | None:
-    """Return the position from which a start was made, if there was one."""
+def position_of(start: Start) -> Boundary | None:
+    """Return the boundary from which a start was made, if there was one."""
     if start.form is not StartForm.POSITION:
         return None
-    return Position(start.value, start.index, low=start.low, term=start.term).of(start.origin)
+    return Boundary(start.value, start.index, low=start.low, term=start.term).of(start.origin)
 
 
 def parse_lasting_start(start: StartInput, now_us: int) -> Start:

@@ -9,7 +9,7 @@ from copy import copy
 
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.layout import Layout
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import Boundary, Position
 
 TIMEOUT_MAX_S = 7 * 86_400
 
@@ -18,7 +18,7 @@ async def catch_up(
     layout: Layout,
     point: Position | None,
     timeout_s: float | None,
-    reach: Callable[[Mapping[int, Position]], Awaitable[None]],
+    reach: Callable[[Mapping[int, Boundary]], Awaitable[None]],
 ) -> None:
     """Call ``reach`` with the given point, or else with all read points, by the partitions' indexes.
 
@@ -36,9 +36,10 @@ async def catch_up(
     try:
         async with asyncio.timeout(timeout_s):
             if point is None:
-                points = {at: end.position for at, end in enumerate(await layout.read_points())}
+                ends = await layout.read_points()
+                points = {at: end.position.before() for at, end in enumerate(ends)}
             else:
-                points = {await layout.index_of(point): point}
+                points = {await layout.index_of(point): point.before()}
             waits_for = "check that another task or thread is reading, or raise timeout_s"
             await reach(points)
     except TimeoutError:
@@ -48,13 +49,13 @@ async def catch_up(
         ) from None
 
 
-def may_be_cut_off(position: Position, point: Position) -> bool:
+def may_be_cut_off(position: Boundary, point: Boundary) -> bool:
     """Whether a restore may lie between a reader's position and a point that it has passed [C880].
 
     The restored log uses seqs again under a higher term. Only the leader can tell that from a
     failover [C1143].
     """
-    if position == Position(0):
+    if position == Boundary(0):
         return False
     # A position that an older release stored for a broadcast has no term.
     # But ticks never decrease within one history.
@@ -66,7 +67,7 @@ class Reached:
 
     def __init__(self) -> None:
         self._waiting = 0
-        self._reached: dict[int, Position] = {}
+        self._reached: dict[int, Boundary] = {}
         self._error: WoodpeckerError | None = None
         self._changed = asyncio.Event()
 
@@ -75,7 +76,7 @@ class Reached:
         """Whether a task is waiting."""
         return self._waiting > 0
 
-    def reach(self, partition: int, position: Position) -> bool:
+    def reach(self, partition: int, position: Boundary) -> bool:
         """Note that all below ``position`` is finished. Return whether a task may wait for more."""
         before, self._reached[partition] = self._reached.get(partition), position
         if not self._waiting or before == position:
@@ -83,7 +84,7 @@ class Reached:
         self._changed.set()
         return True
 
-    def position(self, partition: int) -> Position:
+    def position(self, partition: int) -> Boundary:
         """Return how far a partition has come that a wait has covered."""
         return self._reached[partition]
 
@@ -93,7 +94,7 @@ class Reached:
         self._error = self._error or copy(error)
         self._changed.set()
 
-    async def wait(self, points: Mapping[int, Position], hurry: Callable[[int], None]) -> None:
+    async def wait(self, points: Mapping[int, Boundary], hurry: Callable[[int], None]) -> None:
         """Wait until each partition has reached its point.
 
         Args:
@@ -111,7 +112,7 @@ class Reached:
         finally:
             self._waiting -= 1
 
-    def _has_reached(self, partition: int, point: Position) -> bool:
+    def _has_reached(self, partition: int, point: Boundary) -> bool:
         if self._error is not None:
             raise copy(self._error)
         return partition in self._reached and self._reached[partition] >= point

@@ -1,7 +1,7 @@
 """One consumer: where it is, and what has come for it and was not taken yet.
 
 [C801] A consumer that asks for whole batches hands out no part before the last one has arrived. Its
-place stays before the batch until then, so after a broken stream it reads the batch again.
+position stays before the batch until then, so after a broken stream it reads the batch again.
 """
 
 import asyncio
@@ -23,6 +23,7 @@ from woodpecker.streaming.codec.kafka_compression import is_installed
 from woodpecker.streaming.codec.kafka_records import RecordColumns, read_head
 from woodpecker.streaming.core.channels.growth import Cuts
 from woodpecker.streaming.core.values import (
+    Boundary,
     EndForm,
     PartitionId,
     Position,
@@ -30,6 +31,7 @@ from woodpecker.streaming.core.values import (
     StartForm,
     Stop,
     Where,
+    boundary_in,
 )
 from woodpecker.streaming.frames import Credit, Data, Progress, Started, Subscribe
 from woodpecker.streaming.unpacking import Unpacker, spread
@@ -45,7 +47,7 @@ class Delivery(NamedTuple):
     """What is handed over at once: messages, or a signal; then ``position`` is reached."""
 
     messages: list[Message]
-    position: Position
+    position: Boundary
     signal: TickSignal | None = None
     cost_bytes: int = 0
     visit: int = 0  # the subscribing that brought it
@@ -99,9 +101,9 @@ class Consumer:
         self.window_bytes = self.share_bytes = share_bytes
         self.wanted_bytes = wanted_bytes
         self.blocked_part: Delivery | None = None
-        self.next: Position | None = None
-        self.tail: Position | None = None
-        self.first: Position | None = None
+        self.next: Boundary | None = None
+        self.tail: Boundary | None = None
+        self.first: Boundary | None = None
         self.has_begun = asyncio.Event()
         self.origin = asked.origin
         self.cuts: Cuts = ()
@@ -123,7 +125,7 @@ class Consumer:
         self._joined: list[Message] = []
         self._joined_bytes = 0
         self._is_in_joins = False  # it has asked for room for that batch
-        self._part_end: Position | None = None  # after the newest part, while more are to arrive
+        self._part_end: Boundary | None = None  # after the newest part, while more are to arrive
         self._visit = 0
         self.held_bytes = 0  # came and is not done with
         self._due_bytes = 0  # done with, and not given back as credit
@@ -169,7 +171,7 @@ class Consumer:
             self.origin = replace(self.origin, created_tick=frame.created_tick)
         self.has_started, self.cuts = True, frame.cuts
         self.attempt = 0
-        self.tail = frame.tail
+        self.tail = frame.tail.before()
         if self._stop.form is EndForm.TAIL:  # the tail as it was the first time
             self._stop = stop_at(frame.tail)
         self.may_have_gap |= frame.may_have_gap
@@ -182,9 +184,9 @@ class Consumer:
             self.end(OutOfRange(text, earliest=frame.position.seq))
             return
         if self.next is None:
-            self.first = frame.position
+            self.first = frame.position.before()
             self.has_begun.set()
-            self._reach(frame.position)
+            self._reach(self.first)
 
     def on_data(self, frame: Data) -> None:
         """Messages came."""
@@ -204,7 +206,7 @@ class Consumer:
         if position is not None and not more:
             self._receive_to(position)
         self.held_bytes += cost_bytes
-        reached = self._part_end or self.next or Position(0)
+        reached = self._part_end or self.next or Boundary(0)
         self._queue.append(Delivery(messages, reached, None, cost_bytes, self._visit, more=more))
         self.on_change()
 
@@ -220,11 +222,11 @@ class Consumer:
                 self._from_tick = 0 if is_stored else self._from_tick
         cost_bytes = frame.cost_bytes or FRAME_BYTES + sum(map(len, payloads))
         self.held_bytes += cost_bytes
-        reached, kept = self.next or Position(0), frame if is_stored else None
+        reached, kept = self.next or Boundary(0), frame if is_stored else None
         self._queue.append(Delivery([], reached, None, cost_bytes, self._visit, kept))
         self.on_change()
 
-    def _receive_to(self, position: Position) -> None:
+    def _receive_to(self, position: Boundary) -> None:
         self.next = position
         if self.tail is None or self.tail < position:
             self.tail = position
@@ -240,17 +242,16 @@ class Consumer:
         """Nothing for this consumer below a position, or nothing up to a time."""
         if self.is_over:
             return
-        if self.tail is None or self.tail < frame.position:
-            self.tail = frame.position
+        reached = frame.position.before()
+        if self.tail is None or self.tail < reached:
+            self.tail = reached
         signal = None
         if self._asked.ticks:
             signal = TickSignal(frame.tick)
-            signal.position = max(frame.position, self.next or frame.position).boundary_of(
-                self.origin
-            )
-        self._reach(frame.position, signal)
+            signal.position = max(reached, self.next or reached).of(self.origin)
+        self._reach(reached, signal)
 
-    def _reach(self, position: Position, signal: TickSignal | None = None) -> None:
+    def _reach(self, position: Boundary, signal: TickSignal | None = None) -> None:
         if self.next is None or self.next < position:
             self.next = position
         if self._queue and not self._queue[-1].messages and not self._queue[-1].cost_bytes:
@@ -352,7 +353,7 @@ class Consumer:
             return None
         return next(iter(self._joined or self.blocked_part.messages), None)
 
-    def _may_cut(self, position: Position) -> bool:
+    def _may_cut(self, position: Boundary) -> bool:
         """Prepare to hand out a part of a batch that is too large to join, or else end."""
         text = (
             f"channel {self._asked.channel!r}: the batch at seq {position.seq} has more than "
@@ -400,7 +401,7 @@ class Consumer:
         """Whether nothing more will come, and all that came was taken."""
         return self.is_over and not self._queue
 
-    def take_position(self) -> Position | None:
+    def take_position(self) -> Boundary | None:
         """A position that is reached with no messages before it, if that is what comes next."""
         if self._queue:
             first = self._queue[0]
@@ -447,8 +448,8 @@ class Consumer:
         )  # fmt: skip
 
 
-def _position_in(frame: Data, index: int) -> Position:
-    return Position(frame.seqs[-1], index, frame.ticks[-1], frame.low, frame.term)
+def _position_in(frame: Data, index: int) -> Boundary:
+    return boundary_in(None, frame.seqs[-1], index, frame.ticks[-1], frame.low, frame.term)
 
 
 def _parts_of(

@@ -27,6 +27,7 @@ from woodpecker.streaming.client.wakeup import OTHER_TASK, Turns
 from woodpecker.streaming.core.values import (
     ANYTHING,
     NO_STOP,
+    Boundary,
     EndForm,
     PartitionId,
     Position,
@@ -119,7 +120,7 @@ class Deliveries:
         """Refuse, because only the readers that ``Channel`` returns track their progress."""
         raise InvalidRequest("this reader cannot catch up: use one from Channel.consume")
 
-    async def positions(self) -> list[Position]:
+    async def positions(self) -> list[Boundary]:
         """Refuse, as ``catch_up`` does."""
         raise InvalidRequest("this reader has no positions: use one from Channel.consume")
 
@@ -135,7 +136,7 @@ class Deliveries:
             self._consumer.has_begun.set()
 
 
-async def check_origin(lane: ConsumeLane, own: PartitionId, name: str, point: Position) -> None:
+async def check_origin(lane: ConsumeLane, own: PartitionId, name: str, point: Boundary) -> None:
     """Raise the leader's refusal if a point is not one of the partition ``own`` [C802].
 
     The leader is asked only if the origins differ, since it may have a restored copy.
@@ -218,17 +219,17 @@ class ChannelDeliveries:
         self._stops = stops
         self._starts = starts or {}
         self._last_named = max(self._starts, default=0)
-        self._positions: dict[int, Position] = {}  # after the last delivery of each partition
+        self._positions: dict[int, Boundary] = {}  # after the last delivery of each partition
         self._parts: list[Deliveries] = []
         self._unfinished: set[int] = set()
         self._turns = Turns()
         self._follows = asked.stop.form not in (EndForm.TAIL, EndForm.POSITION)
         self._gate = GrowthGate(self._turns, follows=self._follows and layout.is_whole)
         self._reached = Reached()
-        self._given: tuple[int, Position] | None = None  # the last delivery's partition and end
+        self._given: tuple[int, Boundary] | None = None  # the last delivery's partition and end
         self._handout = Handout[Any]()
         # For each of its deliveries that the program has not begun: first item, partition and end.
-        self._unbegun: deque[tuple[int, int, Position]] = deque()
+        self._unbegun: deque[tuple[int, int, Boundary]] = deque()
         self._gathering = Gathering()
         self._look: asyncio.TimerHandle | None = None
         self._starting: asyncio.Task[None] | None = None
@@ -328,7 +329,7 @@ class ChannelDeliveries:
             raise InvalidRequest("a reader with an end cannot catch up: leave out end")
         await catch_up(self._layout, point, timeout_s, self._reach)
 
-    async def _reach(self, points: Mapping[int, Position]) -> None:
+    async def _reach(self, points: Mapping[int, Boundary]) -> None:
         for number, point in points.items():
             if point.origin is not None:
                 info = self._layout.partitions[number]
@@ -343,9 +344,9 @@ class ChannelDeliveries:
             if may_be_cut_off(position := self._reached.position(number), point):
                 info = self._layout.partitions[number]
                 lane = self._lanes.consume(info.pchannel, has_end=True)
-                await _probe(lane, info.vcid, info.name, start_at(position), stop_at(Position(0)))
+                await _probe(lane, info.vcid, info.name, start_at(position), stop_at(Boundary(0)))
 
-    async def positions(self) -> list[Position]:
+    async def positions(self) -> list[Boundary]:
         """Return where to resume in each partition, after the items that the program has taken.
 
         It suspends only while the start of a partition is unknown. Any task may call it.
@@ -377,7 +378,7 @@ class ChannelDeliveries:
         is_inside_delivery = not self._unbegun or taken < self._unbegun[0][0]
         rest = self._handout.first_untaken
         if is_inside_delivery and isinstance(rest, Message) and not rest.is_ephemeral:
-            found[rest.partition] = rest.position
+            found[rest.partition] = rest.position.before()
         return found
 
     async def _find_missing_starts(self) -> None:
@@ -406,10 +407,10 @@ class ChannelDeliveries:
         parts = enumerate(self._parts)
         return next((part.consumer for at, part in parts if self._position_of(at) is None), None)
 
-    def _position_of(self, number: int) -> Position | None:
+    def _position_of(self, number: int) -> Boundary | None:
         consumer = self._parts[number].consumer
         if (position := self._positions.get(number, consumer.first)) is not None:
-            return position.boundary_of(consumer.origin)
+            return position.of(consumer.origin)
         return position_of(self._starts.get(number, self._asked.start))
 
     def _ask_progress(self, number: int) -> None:
@@ -598,8 +599,8 @@ class Consumption[Item: Message | TickSignal](_Reader[Item]):
         """
         await self._deliveries.catch_up(point, timeout_s)
 
-    async def positions(self) -> list[Position]:
-        """Return a position for each partition, directly after all that the iterator has yielded.
+    async def positions(self) -> list[Boundary]:
+        """Return a boundary for each partition, directly after all that the iterator has yielded.
 
         Pass the list, in the same order, as ``start`` to resume there. The call waits only until the
         reader has started in every partition, and from then on does not suspend. If the reader
@@ -634,7 +635,7 @@ class BatchConsumption(_Reader[list[Message]]):
         """Wait until the loop has handled all before a read point. See ``Consumption.catch_up``."""
         await self._deliveries.catch_up(point, timeout_s)
 
-    async def positions(self) -> list[Position]:
+    async def positions(self) -> list[Boundary]:
         """Return where to resume in each partition. See ``Consumption.positions``."""
         return await self._deliveries.positions()
 

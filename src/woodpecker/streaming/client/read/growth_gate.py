@@ -7,7 +7,7 @@ from typing import Protocol
 from woodpecker.streaming.client.read.consumer import Consumer, Delivery
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.channels import growth
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import Boundary
 
 ALL = sys.maxsize  # a number of partitions above that of every cut
 
@@ -48,7 +48,7 @@ class GrowthGate:
         self._held: dict[int, Delivery] = {}
         self._blocked: dict[int, None] = {}  # those that wait with the first parts of a batch
         self._awaited = 0  # the highest number of a cut at which anything has had to wait
-        self._asked_at: dict[int, Position | None] = {}  # where each last asked for progress
+        self._asked_at: dict[int, Boundary | None] = {}  # where each last asked for progress
 
     def expect(self, number: int) -> None:
         """Count a partition that has yet to be read."""
@@ -76,14 +76,14 @@ class GrowthGate:
             return None
         return delivery
 
-    def take_position(self, number: int, part: Source) -> Position | None:
+    def take_position(self, number: int, part: Source) -> Boundary | None:
         """Do the same as ``Consumer.take_position``, which must not pass a delivery that waits."""
         position = None if number in self._held else part.consumer.take_position()
         if position is not None:
             self._reach(number, part, position)
         return position
 
-    def _reach(self, number: int, part: Source, position: Position) -> int:
+    def _reach(self, number: int, part: Source, position: Boundary) -> int:
         self._parts[number] = part
         if not (cuts := part.consumer.cuts):
             return 0

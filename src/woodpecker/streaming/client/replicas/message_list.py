@@ -7,7 +7,7 @@ from typing import Any, Self
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.bookmarks import bookmark_of
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import Boundary
 
 MOST_NAMED = 5  # messages in an error
 
@@ -72,11 +72,11 @@ def describe_list(given: Sequence[Message], error: BaseException) -> str:
 
 
 def _after(messages: Iterable[Message]) -> str:
-    ends: dict[int, Position] = {}
+    ends: dict[int, Boundary] = {}
     for message in messages:
         try:
             end = message.position.after()
         except InvalidRequest:
             continue
         ends[end.partition or 0] = max(end, ends.get(end.partition or 0, end))
-    return bookmark_of(ends.values() or [Position(0)])
+    return bookmark_of(ends.values() or [Boundary(0)])

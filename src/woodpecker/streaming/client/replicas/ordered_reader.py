@@ -24,11 +24,11 @@ from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.channels.growth import count_at, last_count, may_hand_out
 from woodpecker.streaming.core.read import replica_order
 from woodpecker.streaming.core.read.replica_order import Barrier, End, Front, Fronts, rank
-from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Stop
+from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Boundary, Start, StartForm, Stop
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ReadPoint
 
-NOWHERE = Position(0)
+NOWHERE = Boundary(0)
 """The position in a partition of which nothing has been applied."""
 
 # Batches that have arrived are joined into one list until it has reached one of these sizes.
@@ -51,18 +51,18 @@ class Step(NamedTuple):
     """
 
     messages: list[Message]
-    moves: dict[int, Position]
+    moves: dict[int, Boundary]
     is_astride: bool = False
 
 
 def open_partition(
     lanes: Lanes,
     info: ChannelInfo,
-    position: Position,
+    position: Boundary,
     stop: Stop = NO_STOP,
     *,
     ticks: bool = False,
-    needs_tombstones_from: Position | None = None,
+    needs_tombstones_from: Boundary | None = None,
     joins: Joins | None = None,
 ) -> Deliveries:
     """Begin to read whole batches. From ``NOWHERE``, the caller must call ``check_beginning``."""
@@ -107,11 +107,11 @@ class _Partition:
         self.messages: list[Message] = []
         self.batch_ticks: list[int] = []
         self.keys: set[bytes | None] | None = None
-        self.end: Position | None = None
+        self.end: Boundary | None = None
         self.heard_tick = -1
         self.confirmed = NOWHERE
         self.wanted = NOWHERE if until is None else until.position
-        self.hurried_at: Position | None = None
+        self.hurried_at: Boundary | None = None
 
     def fill(self, *, merges: bool) -> None:
         """Take the batches that have arrived."""
@@ -160,7 +160,7 @@ class _Partition:
         if count == len(batch):
             return delivery
         self.has_ended = True
-        return delivery._replace(messages=batch[:count], position=batch[count].position)
+        return delivery._replace(messages=batch[:count], position=batch[count].position.before())
 
     @property
     def is_finished(self) -> bool:
@@ -212,7 +212,7 @@ class OrderedReader:
         env: Environment,
         lanes: Lanes,
         layout: Layout,
-        positions: Sequence[Position],
+        positions: Sequence[Boundary],
         created_ticks: Sequence[int],
         tombstones: Sequence[tuple[int, int]],
         read_points: ReadPoints,
@@ -227,7 +227,7 @@ class OrderedReader:
         self._env = env
         self._lanes = lanes
         self._layout = layout
-        self._tombstones = {at: Position(*place) for at, place in enumerate(tombstones)}
+        self._tombstones = {at: Boundary(*end) for at, end in enumerate(tombstones)}
         self._read_points = read_points
         self._skipped = skipped
         self._first_count = len(created_ticks)
@@ -237,8 +237,8 @@ class OrderedReader:
         self._furthest_count = 0  # some position lies beyond a cut for this number
         self.is_astride = False  # as in the last step that was applied
         # The positions that wait for the other partitions to reach a cut, before and after the step.
-        self._held: dict[int, Position] = {}
-        self._held_next: dict[int, Position] = {}
+        self._held: dict[int, Boundary] = {}
+        self._held_next: dict[int, Boundary] = {}
         self._turns = Turns()
         self._joins = Joins()
         self._stopped: dict[int, Barrier] = {}
@@ -296,7 +296,7 @@ class OrderedReader:
             self.positions[number] = max(self.positions[number], position)
         self._held, self.is_astride = self._held_next, step.is_astride
 
-    def has_reached(self, number: int, point: Position) -> bool:
+    def has_reached(self, number: int, point: Boundary) -> bool:
         """Whether all below a point is applied. If not, ask the leader to report its progress."""
         if number >= len(self._parts):
             return False
@@ -360,7 +360,7 @@ class OrderedReader:
                 return self._stop_at_barrier(number)
             count = at
         if count < len(messages):
-            step = Step(messages[:count], {number: messages[count].position})
+            step = Step(messages[:count], {number: messages[count].position.before()})
             part.messages = messages[count:]
         else:
             assert part.end is not None
@@ -381,7 +381,7 @@ class OrderedReader:
         count = count_at(part.deliveries.consumer.cuts, part.messages[-1].position.seq)
         return self._layout.is_whole and count > len(self._parts)
 
-    def _reached(self, number: int) -> Position:
+    def _reached(self, number: int) -> Boundary:
         """Return the position below which all is applied, even if it is held back."""
         position = self.positions[number]
         return max(position, self._held[number]) if number in self._held else position
@@ -397,7 +397,7 @@ class OrderedReader:
         last = step.messages[-1].position.after() if step.messages else self.positions[number]
         return Step(step.messages, {number: last})
 
-    def _may_pass(self, number: int, position: Position) -> bool:
+    def _may_pass(self, number: int, position: Boundary) -> bool:
         count = count_at(self._parts[number].deliveries.consumer.cuts, position.seq)
         if count > self._passed_count and may_hand_out(
             count, self._least_count(count, {number: position}), len(self._parts)
@@ -405,22 +405,22 @@ class OrderedReader:
             self._passed_count = count
         return count <= self._passed_count
 
-    def _least_count(self, count: int, moves: dict[int, Position]) -> int:
+    def _least_count(self, count: int, moves: dict[int, Boundary]) -> int:
         """Return the lowest number by which the next messages are divided after some moves."""
         for number, part in enumerate(self._parts):
-            ahead = part.messages[0].position if part.messages else part.end or NOWHERE
+            ahead = part.messages[0].position.before() if part.messages else part.end or NOWHERE
             seq = max(ahead, self._reached(number), moves.get(number, NOWHERE)).seq
             if (found := count_at(part.deliveries.consumer.cuts, seq)) < count:
                 return found
         return count
 
-    def _note_cuts_before(self, number: int, position: Position) -> bool:
+    def _note_cuts_before(self, number: int, position: Boundary) -> bool:
         """Return whether a position is the first beyond the cuts of a growth."""
         count = count_at(self._parts[number].deliveries.consumer.cuts, position.seq)
         before, self._furthest_count = self._furthest_count, max(self._furthest_count, count)
         return count > before
 
-    def _lags_behind_cut(self, moves: dict[int, Position]) -> bool:
+    def _lags_behind_cut(self, moves: dict[int, Boundary]) -> bool:
         count = self._furthest_count
         return count > self._passed_count and self._least_count(count, moves) < count
 
@@ -550,9 +550,9 @@ class OrderedReader:
             return Step([first], self._pass_barrier(barrier.partitions))
         if self._watching is None or self._watching.done():
             self._watching = self._env.runtime.spawn(self._watch_barriers(), "watch barriers")
-        return Step([], {number: message.position})
+        return Step([], {number: message.position.before()})
 
-    def _pass_barrier(self, numbers: Sequence[int]) -> dict[int, Position]:
+    def _pass_barrier(self, numbers: Sequence[int]) -> dict[int, Boundary]:
         moves = {number: self._parts[number].messages.pop(0).position.after() for number in numbers}
         for number in numbers:
             self._stopped.pop(number, None)
@@ -562,7 +562,7 @@ class OrderedReader:
 
     async def _watch_barriers(self) -> None:
         checks: dict[Barrier, int] = {}
-        points: dict[Barrier, list[Position]] = {}
+        points: dict[Barrier, list[Boundary]] = {}
         try:
             while self._stopped:
                 checks = {stopped: checks.get(stopped, 0) + 1 for stopped in self._stopped.values()}
@@ -579,7 +579,7 @@ class OrderedReader:
         except WoodpeckerError as error:
             self.fail(error)
 
-    async def _check_barrier(self, barrier: Barrier, points: dict[Barrier, list[Position]]) -> None:
+    async def _check_barrier(self, barrier: Barrier, points: dict[Barrier, list[Boundary]]) -> None:
         """Raise Corrupt if a partition will never reach a barrier [C854]."""
         if barrier not in self._stopped.values():
             return
@@ -589,7 +589,9 @@ class OrderedReader:
                 return
             if barrier.partitions[-1] >= len(self._layout.partitions):
                 self._layout.doubt()
-            points[barrier] = [read_point.position for read_point in await self._read_points()]
+            points[barrier] = [
+                read_point.position.before() for read_point in await self._read_points()
+            ]
             for number, point in enumerate(points[barrier]):
                 self.has_reached(number, point)
         passed = replica_order.passed_without(
@@ -657,7 +659,7 @@ def _cut_off(info: ChannelInfo) -> InvalidRequest:
     )
 
 
-def _arrived(part: _Partition) -> Position:
+def _arrived(part: _Partition) -> Boundary:
     """Return a position below which all was written before now, even if it has not been read."""
     return max(part.deliveries.consumer.tail or NOWHERE, part.end or NOWHERE)
 

@@ -15,7 +15,7 @@ from woodpecker.streaming.client.read.verdicts import error_of, verdicts
 from woodpecker.streaming.client.replicas.ordered_reader import NOWHERE, OrderedReader, Step
 from woodpecker.streaming.core.bookmarks import bookmark_of
 from woodpecker.streaming.core.read.replica_order import End
-from woodpecker.streaming.core.values import PartitionId, Position
+from woodpecker.streaming.core.values import Boundary, PartitionId
 from woodpecker.streaming.requests import ReadPoint
 from woodpecker.streaming.requests.holds import Fit, PositionVerdict, StatePosition
 
@@ -25,13 +25,13 @@ Places = Sequence[SnapshotPosition]
 _GRAVITY = Fit.CONTINUES, Fit.LACKS_TOMBSTONE, Fit.TRIMMED, Fit.CUT_OFF, Fit.FOREIGN
 
 
-def position_of(place: SnapshotPosition, number: int) -> Position:
+def position_of(place: SnapshotPosition, number: int) -> Boundary:
     """Return the position at which a state is continued in the partition with this number."""
     origin = PartitionId(place.vcid, number, place.created_tick)
-    return Position(place.seq, place.index, place.tick, place.low, place.term).boundary_of(origin)
+    return Boundary(place.seq, place.index, place.tick, place.low, place.term).of(origin)
 
 
-def place_of(at: Position, tombstones: tuple[int, int] = (0, 0)) -> SnapshotPosition:
+def place_of(at: Boundary, tombstones: tuple[int, int] = (0, 0)) -> SnapshotPosition:
     """Return what a snapshot stores of a position."""
     origin, fields = at.origin or PartitionId(0), (at.seq, at.index, at.tick, at.low, at.term)
     return SnapshotPosition(*fields, origin.vcid, origin.created_tick, tombstones)
@@ -46,12 +46,12 @@ def needless_tombstones(place: SnapshotPosition, point: ReadPoint) -> tuple[int,
 
 
 class Awaited:
-    """The points that a caller waits for, which it may lower meanwhile.
+    """The points that a caller waits for.
 
     A replica moves one partition at a time, so a look at all after each move would be quadratic.
     """
 
-    def __init__(self, points: Mapping[int, Position]) -> None:
+    def __init__(self, points: Mapping[int, Boundary]) -> None:
         self._points = points
         self._behind: list[int] = []
         self._asked: tuple[OrderedReader, int] | None = None  # with its number of partitions
@@ -81,8 +81,8 @@ class ReplicaProgress:
     def __init__(self, env: Environment, lanes: Lanes, layout: Layout, name: str | None) -> None:
         self.layout = layout
         self.reader: OrderedReader | None = None
-        self.positions: list[Position] = []
-        self.applied: dict[int, Position] = {}
+        self.positions: list[Boundary] = []
+        self.applied: dict[int, Boundary] = {}
         self.count = 0
         self.read_points = partial(SharedQuestions(env.runtime, self._ask_read_points), None)
         self._env = env
@@ -100,7 +100,7 @@ class ReplicaProgress:
             tick = self.reader.created_tick(number)
         return replace(origin_of(self.layout.partitions[number]), created_tick=tick)
 
-    def positions_of(self, places: Places) -> list[Position]:
+    def positions_of(self, places: Places) -> list[Boundary]:
         """Return the positions at which a state is continued."""
         return [position_of(place, at) for at, place in enumerate(places, self.layout.first_number)]
 
@@ -173,9 +173,9 @@ class ReplicaProgress:
 
         return compute
 
-    def with_origins(self, positions: Iterable[Position]) -> list[Position]:
+    def with_origins(self, positions: Iterable[Boundary]) -> list[Boundary]:
         """Return a position for each partition, as users get them."""
-        return [position.boundary_of(self.origin(at)) for at, position in enumerate(positions)]
+        return [position.of(self.origin(at)) for at, position in enumerate(positions)]
 
     def places(self) -> tuple[SnapshotPosition, ...]:
         """Return those for a snapshot of the state."""
@@ -185,7 +185,7 @@ class ReplicaProgress:
         """Return the lowest places at which a snapshot has all that the state has."""
         return self._places(self.applied.get(at, NOWHERE) for at in range(len(self.positions)))
 
-    def _places(self, positions: Iterable[Position]) -> tuple[SnapshotPosition, ...]:
+    def _places(self, positions: Iterable[Boundary]) -> tuple[SnapshotPosition, ...]:
         removed, ends = dict(enumerate(self._tombstones)), self.with_origins(positions)
         return tuple(place_of(end, removed.get(at, (0, 0))) for at, end in enumerate(ends))
 
@@ -199,7 +199,7 @@ class ReplicaProgress:
     async def verdict(self, number: int, place: SnapshotPosition) -> PositionVerdict:
         """Ask whether a partition can continue a state. Raises: Unavailable, NotFound."""
         position = position_of(place, number + self.layout.first_number)
-        needless = None if place == NOTHING else Position(*place.tombstones_end)
+        needless = None if place == NOTHING else Boundary(*place.tombstones_end)
         state = StatePosition(position=position, origin=position.origin, tombstones_end=needless)
         (verdict,) = await verdicts(self.layout, self.layout.partitions[number], [state])
         return verdict
@@ -218,13 +218,13 @@ class ReplicaProgress:
             return None
         return error_of(found[worst], self.layout.partitions[worst])
 
-    async def check_history(self, positions: Iterable[tuple[int, Position]]) -> None:
+    async def check_history(self, positions: Iterable[tuple[int, Boundary]]) -> None:
         """Raise unless the partitions have these positions, or once had them.
 
         Raises: InvalidRequest: one is of another channel. OutOfRange: a restore has cut it off.
         """
 
-        async def check(numbered: tuple[int, Position]) -> None:
+        async def check(numbered: tuple[int, Boundary]) -> None:
             number, position = numbered
             if not (verdict := await self.verdict(number, place_of(position))).is_in_history:
                 error = error_of(verdict, self.layout.partitions[number])

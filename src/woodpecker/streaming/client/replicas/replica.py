@@ -9,7 +9,7 @@ from reprlib import repr as brief
 from typing import Self
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
-from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
+from woodpecker.errors import InvalidRequest, OutOfRange
 from woodpecker.log.handle import environment_of
 from woodpecker.log.replicas.replica_base import BaseReplica, StateFunctions, why_no_writing
 from woodpecker.log.replicas.transfer import Draft, Fetched
@@ -32,7 +32,7 @@ from woodpecker.streaming.client.write.conditions import Reads
 from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.core.bookmarks import positions_in
 from woodpecker.streaming.core.replicas.records import MOST_TEXT_CHARS, SnapshotHead
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import Boundary, Position
 from woodpecker.streaming.requests.replicas import (
     CATCHING_UP,
     CLOSED,
@@ -43,7 +43,6 @@ from woodpecker.streaming.requests.replicas import (
 )
 
 FOLLOWS_WITHIN_MS = 1_000.0  # a node follows once it catches up this fast
-LOOK_FOR_END_S = 1.0  # after so long, ``wait_for`` asks whether a position is the channel's end
 
 ApplyList = Callable[[MessageList], object]
 Written = Position | str | Sequence[Position] | Mapping[str, Position]
@@ -103,13 +102,13 @@ class ChannelReplica(BaseReplica):
         return f"<Replica{self._label} of {self._subject}>"
 
     @property
-    def positions(self) -> list[Position]:
-        """A position for each partition. The state contains all messages below them."""
+    def positions(self) -> list[Boundary]:
+        """A boundary for each partition. The state contains all messages below them."""
         return self._progress.with_origins(self._progress.positions)
 
     @property
     def bookmark(self) -> str:
-        """A string for the state's place in all partitions, which every replica of the channel accepts."""
+        """A string with those boundaries, which every replica of the channel accepts."""
         return self._progress.bookmark()
 
     async def open(self) -> Self:
@@ -136,7 +135,8 @@ class ChannelReplica(BaseReplica):
 
         Args:
             position: What a producer, a commit or a broadcast has returned: the position of a
-                message in any partition, or several of them. Or a bookmark of any replica.
+                message in any partition, or several of them. Or boundaries, such as a read point,
+                or a bookmark of any replica.
             timeout_s: How long to wait. By default there is no limit.
         Raises:
             TimeoutError: ``timeout_s`` has passed. The replica stays usable.
@@ -147,20 +147,13 @@ class ChannelReplica(BaseReplica):
         _check_seconds("timeout_s", timeout_s)
         self._check()
         async with asyncio.timeout(timeout_s):
-            points: dict[int, Position] = {}
+            points: dict[int, Boundary] = {}
             numbered = [(await self._layout.index_of(end), end) for end in ends]
             for number, end in numbered:
                 points[number] = max(end, points.get(number, end))
             if doubted := [pair for pair in numbered if self._is_doubtful(*pair)]:
                 await self._progress.check_history(doubted)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_FOR_END_S):
-                    return await self._reach(points, "wait_for")
-            looking = self._runtime.spawn(self._stop_at_ends(points), "look for a channel's end")
-            try:
-                await self._reach(points, "wait_for")
-            finally:
-                await cancel_and_wait(looking)
+            await self._reach(points, "wait_for")
 
     async def catch_up(
         self, *, max_age_s: float | None = None, timeout_s: float | None = None
@@ -188,7 +181,8 @@ class ChannelReplica(BaseReplica):
             return
         async with asyncio.timeout(timeout_s):
             points = await self._progress.read_points()
-            await self._reach({at: point.position for at, point in enumerate(points)}, "catch_up")
+            ends = {at: point.position.before() for at, point in enumerate(points)}
+            await self._reach(ends, "catch_up")
         self._fresh_ms = max(self._fresh_ms, began_ms)
 
     async def transact(
@@ -239,7 +233,7 @@ class ChannelReplica(BaseReplica):
             # A snapshot has failed to load, and an older one is next.
             await self._moved.wait()
 
-    async def snapshot(self) -> list[Position]:
+    async def snapshot(self) -> list[Boundary]:
         """Save the state, and release the messages and snapshots that are no longer needed.
 
         No message is applied while ``save`` or ``checkpoint`` runs. If another node is saving, the
@@ -279,7 +273,7 @@ class ChannelReplica(BaseReplica):
 
     # --- waiting ---
 
-    def _ends_of(self, written: Written) -> list[Position]:
+    def _ends_of(self, written: Written) -> list[Boundary]:
         layout = self._layout
         if isinstance(written, str):
             ends = positions_in(written)
@@ -306,7 +300,7 @@ class ChannelReplica(BaseReplica):
             )
         return ends
 
-    def _is_doubtful(self, number: int, position: Position) -> bool:
+    def _is_doubtful(self, number: int, position: Boundary) -> bool:
         """Whether a position may be of another channel, or cut off by a restore."""
         own, positions = self._progress.origin(number), self._progress.positions
         origin = position.origin or own
@@ -316,15 +310,7 @@ class ChannelReplica(BaseReplica):
             or position.term not in (0, positions[number].term if number < len(positions) else 0)
         )
 
-    async def _stop_at_ends(self, points: dict[int, Position]) -> None:
-        """Wait for no message at a read point, since none was acknowledged there."""
-        with suppress(WoodpeckerError):
-            for number, point in enumerate(await self._progress.read_points()):
-                if points.get(number) == point.position.after():
-                    points[number] = point.position
-                    self._wake()
-
-    async def _reach(self, points: dict[int, Position], method: str) -> None:
+    async def _reach(self, points: dict[int, Boundary], method: str) -> None:
         """Wait until all below the points is applied, also if a snapshot is loaded meanwhile."""
         confirmed: set[tuple[OrderedReader, int]] = set()
         awaited = Awaited(points)

@@ -146,7 +146,7 @@ class Starter:
         if isinstance(self._until, Bookmark):
             self._ends = [End(end) for end in self._progress.positions_of(self._until_places)]
         elif self._until is not None:
-            self._ends = [End(point.position, self._until) for point in points]
+            self._ends = [End(point.position.before(), self._until) for point in points]
         self._progress.begin_at(
             places, count, points, self._ends,
             skipped=self._options.skip_barriers, accepts_growth=self._options.accept_growth,

@@ -37,10 +37,11 @@ from woodpecker.streaming.client.read.joins import Joins
 from woodpecker.streaming.client.wakeup import Turns, Wakeup
 from woodpecker.streaming.core.channels.growth import Cuts, count_at
 from woodpecker.streaming.core.channels.modes import is_restored
-from woodpecker.streaming.core.subscriptions.acks import Acks, Key, Place
+from woodpecker.streaming.core.subscriptions.acks import Acks, Fields, Key
 from woodpecker.streaming.core.values import (
     ANYTHING,
     NO_STOP,
+    Boundary,
     PartitionId,
     Position,
     Start,
@@ -59,7 +60,7 @@ IDLE_COMMIT_MS = (
     30_000.0  # of a position that moved by itself: it only frees what is kept for the cursor
 )
 
-_place_of: Callable[[Message], Place] = attrgetter("_seq", "_index", "tick", "_low", "_term")
+_fields_of: Callable[[Message], Fields] = attrgetter("_seq", "_index", "tick", "_low", "_term")
 _log = logging.getLogger("woodpecker.streaming")
 
 
@@ -83,16 +84,16 @@ class HandedOut(NamedTuple):
     """The stored messages of one partition in a handout, which the program may not have taken yet.
 
     Attributes:
-        places, indexes: the place of each message, and its index in the handout.
+        positions, indexes: the position of each message, and its index in the handout.
     """
 
     handout: Handout[Message]
-    places: list[Place]
+    positions: list[Fields]
     indexes: list[int]
 
     def is_taken_through(self, key: Key) -> bool:
         """Whether the program has taken all of them up to and including this key."""
-        count = bisect_left(self.places, (key[0], key[1] + 1))
+        count = bisect_left(self.positions, (key[0], key[1] + 1))
         return not count or self.indexes[count - 1] < self.handout.taken
 
 
@@ -129,11 +130,11 @@ class PartitionSubscription:
         self._count = 0  # acknowledgements that are not in the record
         self._wakeup = Wakeup()  # of the committer
         self._is_full = False  # delivery waits for acknowledgements
-        self._waiting: list[tuple[Position, asyncio.Future[None]]] = []
+        self._waiting: list[tuple[Boundary, asyncio.Future[None]]] = []
         self._asked_at: Position | None = None  # where it last asked the leader for its progress
         self._committer: asyncio.Task[None] | None = None
         self._error: WoodpeckerError | None = None
-        self._polled: deque[list[Place]] = deque()  # of each delivery on its way into a handout
+        self._polled: deque[list[Fields]] = deque()  # of each delivery on its way into a handout
         self._handed_out = HandedOut(Handout(), [], [])
         self._own_origin: PartitionId | None = None  # only this subscription's messages have it
 
@@ -242,22 +243,22 @@ class PartitionSubscription:
 
     def note_handed_out(self, handout: Handout[Message], start: int) -> None:
         """Note at which index of a handout the next of the polled deliveries begins."""
-        places = self._polled.popleft()
+        positions = self._polled.popleft()
         if self._handed_out.handout is not handout:
             self._handed_out = HandedOut(handout, [], [])
-        # Other threads may be looking, and expect an index for each place.
-        self._handed_out.indexes.extend(range(start, start + len(places)))
-        self._handed_out.places.extend(places)
+        # Other threads may be looking, and expect an index for each position.
+        self._handed_out.indexes.extend(range(start, start + len(positions)))
+        self._handed_out.positions.extend(positions)
 
     def _was_taken(self, key: Key, acks: Acks) -> bool:
         return key < acks.limit and self._handed_out.is_taken_through(key)
 
-    def _take(self, acks: Acks, messages: list[Message], at: Position) -> list[Message]:
+    def _take(self, acks: Acks, messages: list[Message], at: Boundary) -> list[Message]:
         """All of a delivery count as handed out at once, so no Progress behind them passes one."""
-        stored = [_place_of(message) for message in messages if not message.is_ephemeral]
+        stored = [_fields_of(message) for message in messages if not message.is_ephemeral]
         if known := acks.delivered(stored):
-            messages = [message for message in messages if _place_of(message) not in known]
-            stored = [place for place in stored if place not in known]
+            messages = [message for message in messages if _fields_of(message) not in known]
+            stored = [fields for fields in stored if fields not in known]
         acks.progress(at)
         self._moved(acks)
         if messages:
@@ -280,7 +281,7 @@ class PartitionSubscription:
         """Return the key of a message that can certainly be acknowledged. Any thread may call it."""
         if isinstance(message, Message):
             key = message._seq, message._index  # noqa: SLF001  a position costs more than the rest
-        elif isinstance(message, Position):
+        elif isinstance(message, Position) and not isinstance(message, Boundary):
             key = message.seq, message.index
         else:
             return None
@@ -317,7 +318,15 @@ class PartitionSubscription:
             )
             if not (may_be_original and (position < acks.done or acks.awaits(position))):
                 raise InvalidRequest(origin.differs_from(self._info.name))
-        if self._was_taken(key := (position.seq, position.index), acks):
+        key = position.seq, position.index
+        if isinstance(position, Boundary):
+            if not is_through:
+                raise InvalidRequest(
+                    f"{position} lies between messages: give ack a message or its position, or "
+                    "use ack_through to acknowledge all messages before it"
+                )
+            key = position.seq, position.index - 1
+        if self._was_taken(key, acks):
             return key
         if not is_through and key < acks.limit and acks.is_known(position):
             return None
@@ -347,8 +356,8 @@ class PartitionSubscription:
         if not self._waiting:
             return
         done = acks.done
-        for position, future in self._waiting:
-            if position < done and not future.done():
+        for end, future in self._waiting:
+            if end <= done and not future.done():
                 future.set_result(None)
         if not acks.outstanding and done != self._asked_at:
             # Only the leader knows that nothing lies between the last message and the awaited position.
@@ -358,10 +367,10 @@ class PartitionSubscription:
     # --- looking ---
 
     @property
-    def position(self) -> Position:
+    def position(self) -> Boundary:
         """The position below which everything is acknowledged."""
         acks, deliveries = self._opened
-        return acks.done.boundary_of(deliveries.consumer.origin)
+        return acks.done.of(deliveries.consumer.origin)
 
     @property
     def lag(self) -> int:
@@ -371,22 +380,22 @@ class PartitionSubscription:
         is_behind_one = done.index > 0 and not acks.outstanding  # that one is done with, too
         return 0 if tail is None else max(0, tail.seq - done.seq - is_behind_one)
 
-    def hurry(self, point: Position) -> None:
+    def hurry(self, point: Boundary) -> None:
         """Ask the leader to report its progress, unless all before a read point is acknowledged."""
         acks, deliveries = self._opened
         if acks.done < point:
             deliveries.ask_progress()
 
-    async def wait_until(self, position: Position) -> None:
-        """Wait until everything up to and including ``position`` is acknowledged."""
+    async def wait_until(self, end: Boundary) -> None:
+        """Wait until everything below ``end`` is acknowledged."""
         acks, deliveries = self._opened
         own = deliveries.consumer.origin or origin_of(self._info)
-        await check_origin(self._lane, own, self._info.name, position)
+        await check_origin(self._lane, own, self._info.name, end)
         self.check()
-        if position < acks.done:
+        if end <= acks.done:
             return
         deliveries.ask_progress()
-        entry = (position, asyncio.get_running_loop().create_future())
+        entry = (end, asyncio.get_running_loop().create_future())
         self._waiting.append(entry)
         try:
             await entry[1]

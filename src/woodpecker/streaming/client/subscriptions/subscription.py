@@ -35,7 +35,7 @@ from woodpecker.streaming.client.subscriptions.partition import (
     Whole,
 )
 from woodpecker.streaming.client.wakeup import Turns
-from woodpecker.streaming.core.values import Position, Start, Where
+from woodpecker.streaming.core.values import Boundary, Position, Start, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 
 _ONLY_SHARED = frozenset({"run", "stop", "is_stopped", "take", "nack", "extend", "reject", "flush"})
@@ -312,7 +312,10 @@ class Subscription:
         self._part_of(message).acknowledge(message, is_through=False)
 
     async def ack_through(self, message: Message | Position) -> None:
-        """Acknowledge a message and all earlier ones in its partition. It works like ``ack``."""
+        """Acknowledge a message and all earlier ones in its partition. It works like ``ack``.
+
+        Given a ``Boundary``, it acknowledges the messages before that.
+        """
         self._part_of(message).acknowledge(message, is_through=True)
 
     def _part_of(self, message: Message | Position) -> PartitionSubscription:
@@ -332,7 +335,7 @@ class Subscription:
     # --- looking ---
 
     @property
-    def position(self) -> Position:
+    def position(self) -> Boundary:
         """The position below which everything is acknowledged. The next consumer starts there.
 
         Raises:
@@ -352,7 +355,7 @@ class Subscription:
         """Wait until this consumer has acknowledged everything up to and including ``position``.
 
         Use it to find out when your own writes have been processed. Another task must iterate and
-        acknowledge meanwhile.
+        acknowledge meanwhile. Given a ``Boundary``, it waits for everything before that.
 
         Raises:
             InvalidRequest: The position belongs to a partition that the subscription does not
@@ -360,7 +363,8 @@ class Subscription:
             Fenced: Another consumer has taken over.
             Closed: The subscription is not open.
         """
-        await (await self._open_part(await self._layout.index_of(position))).wait_until(position)
+        part = await self._open_part(await self._layout.index_of(position))
+        await part.wait_until(position.after())
 
     async def catch_up(
         self, point: Position | None = None, *, timeout_s: float | None = None
@@ -372,14 +376,12 @@ class Subscription:
         """
         await catch_up(self._layout, point, timeout_s, self._reach)
 
-    async def _reach(self, points: Mapping[int, Position]) -> None:
+    async def _reach(self, points: Mapping[int, Boundary]) -> None:
         # Otherwise each idle partition would take a round trip of its own.
         for index, point in points.items():
             (await self._open_part(index)).hurry(point)
         for index, point in points.items():
-            # A read point excludes the message at its position, and ``wait_until`` includes it.
-            last = Position(point.seq, point.index - 1, term=point.term).of(point.origin)
-            await (await self._open_part(index)).wait_until(last)
+            await (await self._open_part(index)).wait_until(point)
 
     async def _open_part(self, index: int) -> PartitionSubscription:
         if not self._open_count:

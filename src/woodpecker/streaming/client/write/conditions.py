@@ -12,7 +12,7 @@ from woodpecker.errors import Conflict, InvalidRequest
 from woodpecker.streaming.client.messages import Item, Text, as_bytes
 from woodpecker.streaming.core import position_text
 from woodpecker.streaming.core.channels.partitioning import partition_of
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import Boundary, PartitionId, Position
 from woodpecker.streaming.core.write.condition_columns import (
     ALL_KEYS,
     MOST_KEYS,
@@ -24,7 +24,6 @@ from woodpecker.streaming.settings import StreamSettings
 
 Since = str | Position
 Reads = Iterable[Text] | Literal["all"]
-Place = tuple[int, int, int, int, int]  # seq, index, term, vcid, created tick
 
 # What a condition and each of its reads take in a queue, beside the keys. A batch that calls share
 # therefore never has more than ``MOST_CONDITIONS``, or ``MOST_KEYS``.
@@ -38,14 +37,24 @@ class Condition:
     """The condition of one call.
 
     Attributes:
-        places: its bookmark, by the number of the partition.
+        boundaries: its bookmark, by the number of the partition. Each has its origin.
         reads: None stands for all keys.
         size_bytes: what it takes in a queue.
     """
 
-    places: Mapping[int, Place]
+    boundaries: Mapping[int, Boundary]
     reads: Sequence[bytes] | None
     size_bytes: int
+
+    def boundary(self, number: int) -> Boundary:
+        """Return that in a partition, or else any, which that partition's leader refuses."""
+        return self.boundaries.get(number) or next(iter(self.boundaries.values()))
+
+    def origin(self, number: int) -> PartitionId:
+        """Return the origin of that boundary."""
+        origin = self.boundary(number).origin
+        assert origin is not None
+        return origin
 
     def keys_with(self, messages: Iterable[Item]) -> list[bytes]:
         """Return the keys that it names, and those of its messages."""
@@ -61,11 +70,11 @@ def condition_of(
     since: Since | EllipsisType | None, reads: Reads, count: int, settings: StreamSettings
 ) -> Condition:
     """Return the condition of a call with ``count`` messages. Raises: InvalidRequest."""
-    places: Mapping[int, Place]
+    boundaries: Mapping[int, Boundary]
     if isinstance(since, Position):
-        places = _place_after(since)
+        boundaries = _by_partition([since.after()])
     elif isinstance(since, str):
-        places = _parsed(since)
+        boundaries = _parsed(since)
     elif since is None:
         # A missing header or version, or a conflict without a position, must not skip the check.
         raise InvalidRequest(
@@ -77,44 +86,40 @@ def condition_of(
     else:
         raise InvalidRequest(f"unchanged_since is a bookmark or a Position, not {brief(since)}")
     if reads == () and count <= MOST_KEYS:
-        return Condition(places, (), CONDITION_BYTES)
+        return Condition(boundaries, (), CONDITION_BYTES)
     keys = None if reads == "all" else _keys_of(reads, settings)
     if (total := count + len(keys or ())) > MOST_KEYS:
         raise InvalidRequest(too_many_keys(total))
     own_bytes = READ_BYTES * len(keys) + sum(map(len, keys)) if keys else 0
-    return Condition(places, keys, CONDITION_BYTES + own_bytes)
+    return Condition(boundaries, keys, CONDITION_BYTES + own_bytes)
 
 
 @lru_cache(maxsize=PARSED_BOOKMARKS)
-def _parsed(text: str) -> Mapping[int, Place]:
+def _parsed(text: str) -> Mapping[int, Boundary]:
     from woodpecker.streaming.core.bookmarks import read_bookmark  # noqa: PLC0415  commands start faster
 
     if text.lstrip("\ufeff").lstrip().startswith(position_text.PREFIX):
-        return _place_after(Position.from_string(text))
+        return _by_partition([Position.from_string(text).after()])
     bookmark = read_bookmark(text)
-    places = dict(chain.from_iterable(_place_of(at, 0).items() for at in bookmark.positions))
     if bookmark.is_astride:
-        # A leader proves nothing for a place before its cut [C1235].
-        return {number: (0, 0, *place[2:]) for number, place in places.items()}
-    return places
+        # A leader proves nothing for a position before its cut [C1235].
+        return _by_partition(Boundary(0, term=at.term).of(at.origin) for at in bookmark.positions)
+    return _by_partition(bookmark.positions)
 
 
-def _place_after(known: Position) -> dict[int, Place]:
-    # The message at a read point, or at a reader's position, is the first that it has not seen.
-    return _place_of(known, 0 if known.is_boundary else 1)
-
-
-def _place_of(at: Position, skipped: int) -> dict[int, Place]:
-    if (origin := at.origin) is None or not origin.vcid:
-        raise InvalidRequest(
-            "unchanged_since does not name its partition: give a bookmark of a replica, or the "
-            "position that a producer or a message had. To store one, use to_string()"
-        )
-    seq, index, term = at.seq, at.index + skipped, at.term
-    # A number that the frame cannot hold would end the stream of all producers.
-    if not 0 <= seq | index | term | origin.vcid | origin.created_tick <= _MOST_NUMBER:
-        raise InvalidRequest(f"unchanged_since is no position of a stored message: {at!r}")
-    return {origin.number: (seq, index, term, origin.vcid, origin.created_tick)}
+def _by_partition(boundaries: Iterable[Boundary]) -> dict[int, Boundary]:
+    found = {}
+    for at in boundaries:
+        if (origin := at.origin) is None or not origin.vcid:
+            raise InvalidRequest(
+                "unchanged_since does not name its partition: give a bookmark of a replica, or the "
+                "position that a producer or a message had. To store one, use to_string()"
+            )
+        # A number that the frame cannot hold would end the stream of all producers.
+        if not 0 <= at.seq | at.index | at.term | origin.vcid | origin.created_tick <= _MOST_NUMBER:
+            raise InvalidRequest(f"unchanged_since is no position of a stored message: {at!r}")
+        found[origin.number] = at
+    return found
 
 
 def _keys_of(reads: Reads, settings: StreamSettings) -> list[bytes]:
@@ -140,44 +145,42 @@ def home_of(keys: Sequence[bytes], condition: Condition, count: int, name: str) 
             f"{brief(key)} is in partition {one} and {brief(other_key)} in {other}. Nothing was "
             "written: keep such keys in one partition, with channel.partition(number).producer()"
         )
-    if not homes and len(condition.places) > 1:
+    if not homes and len(condition.boundaries) > 1:
         raise InvalidRequest(
             f"channel {name!r} has {count} partitions, and this call has no key to choose one: "
             "give its messages keys, or use channel.partition(number).producer()"
         )
     # The leader refuses a bookmark of a partition that this channel lacks.
-    return next(iter(homes or condition.places)) % count
+    return next(iter(homes or condition.boundaries)) % count
 
 
 def may_precede_growth(
     keys: Sequence[bytes], condition: Condition, partitions: Sequence[ChannelInfo]
 ) -> bool:
     """Whether a bookmark of this channel has the partition that the keys had before a growth."""
-    places = condition.places
-    least = max(partitions[0].first_partitions, max(places) + 1)
+    boundaries = condition.boundaries
+    least = max(partitions[0].first_partitions, max(boundaries) + 1)
     return any(
-        partition_of(key, count) in places
+        partition_of(key, count) in boundaries
         for count in range(least, len(partitions))
         for key in keys[:1]
-    ) and all(place[-2] == partitions[number].vcid for number, place in places.items())
+    ) and all(condition.origin(number).vcid == partitions[number].vcid for number in boundaries)
 
 
 def columns_of(calls: Sequence[Call], number: int) -> Conditions:
     """Return the conditions of a batch for the partition with this number."""
     firsts, counts, conditions = zip(*calls, strict=True)
     reads = [own.reads for own in conditions]
-    found = [own.places.get(number) or place_in(own.places, number) for own in conditions]
-    seqs, indexes, terms, vcids, ticks = zip(*found, strict=True)
+    found = [own.boundary(number) for own in conditions]
+    origins = [own.origin(number) for own in conditions]
     return Conditions(
-        firsts=firsts, counts=counts, seqs=seqs, indexes=indexes, terms=terms, vcids=vcids,
-        created_ticks=ticks, reads=[*chain.from_iterable(filter(None, reads))],
+        firsts=firsts, counts=counts, seqs=[at.seq for at in found],
+        indexes=[at.index for at in found], terms=[at.term for at in found],
+        vcids=[origin.vcid for origin in origins],
+        created_ticks=[origin.created_tick for origin in origins],
+        reads=[*chain.from_iterable(filter(None, reads))],
         read_counts=[ALL_KEYS if keys is None else len(keys) for keys in reads],
     )  # fmt: skip
-
-
-def place_in(places: Mapping[int, Place], number: int) -> Place:
-    """Return the bookmark in a partition, or else any, which that partition's leader refuses."""
-    return places.get(number) or next(iter(places.values()))
 
 
 def conflict(what: str, position: Position | None) -> Conflict:

@@ -8,7 +8,7 @@ If conditions were the reason, the calls that have such a condition fail.
 from collections.abc import Sequence
 from itertools import pairwise
 
-from woodpecker.streaming.client.write.conditions import Call, place_in
+from woodpecker.streaming.client.write.conditions import Call
 from woodpecker.streaming.client.write.in_flight import NO_TXN, Draft
 from woodpecker.streaming.core.refusals import CONDITIONAL, FOREIGN, ErrorCode, Refusal
 from woodpecker.streaming.message_columns import MISSING_KEY
@@ -47,7 +47,7 @@ def _refused_conditions(calls: Sequence[Call], number: int, refusal: Refusal) ->
     """Return the index of the first message of each call whose condition was refused."""
     if refusal.reason == CONDITIONAL:
         return {first for first, _, _ in calls}
-    origins = [place_in(condition.places, number)[-2:] for _, _, condition in calls]
+    origins = [condition.origin(number) for _, _, condition in calls]
     foreign = origins[refusal.actual]
     return {call[0] for call, origin in zip(calls, origins, strict=True) if origin == foreign}
 

@@ -251,7 +251,7 @@ class PartitionedProducer(Producer):
             return self
         keys = condition.keys_with(messages)
         home = home_of(keys, condition, count, self._info.name)
-        if home not in condition.places and may_precede_growth(
+        if home not in condition.boundaries and may_precede_growth(
             keys, condition, self._layout.partitions[:count]
         ):
             raise conflict(self.session.what, None)

@@ -369,7 +369,7 @@ class ProducerSession:
                 home = common_partition(keys, count, number)
             else:
                 home = common_partition(own.keys_with(items), count, number)
-                if home not in (None, number, *own.places):
+                if home not in (None, number, *own.boundaries):
                     home = _OUTDATED
             numbers[home].append(at)
         parts = {home: _part_of(draft, calls, some) for home, some in numbers.items()}

@@ -43,14 +43,12 @@ class ShardProducer(PartitionProducer):
 
     def _part_with(self, messages: list[Item], condition: Condition) -> Producer:
         self._check_keys(messages)
-        number, places, partitions = (
-            self._layout.first_number,
-            condition.places,
-            self._whole.partitions,
-        )
+        number, partitions = self._layout.first_number, self._whole.partitions
+        known = condition.boundaries
         # A bookmark of the whole channel lacks a partition that was added later.
-        if max(partitions[0].first_partitions, 1) <= len(places) <= number and all(
-            at in places and places[at][-2] == partitions[at].vcid for at in range(len(places))
+        if max(partitions[0].first_partitions, 1) <= len(known) <= number and all(
+            at in known and condition.origin(at).vcid == partitions[at].vcid
+            for at in range(len(known))
         ):
             raise conflict(self.session.what, None)
         return self

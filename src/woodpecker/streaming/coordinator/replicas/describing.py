@@ -24,7 +24,7 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.replicas import rules
 from woodpecker.streaming.core.replicas.nodes import Nodes, Sighting
 from woodpecker.streaming.core.replicas.records import ListedSnapshot, SnapshotHead
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import Boundary
 from woodpecker.streaming.requests.replicas import (
     MOST_REPORTS,
     Backlog,
@@ -40,7 +40,7 @@ STRANDED = (
     "snapshot from a node that is still running, or restore a backup"
 )
 
-Place = tuple[VchannelRecord, Position]
+PartitionBoundary = tuple[VchannelRecord, Boundary]
 
 
 class Subject(NamedTuple):
@@ -79,9 +79,9 @@ async def describe(
 
     subjects = [one for found in await in_pool(of_topic, topics, AT_ONCE) for one in found]
     stored = await in_pool(partial(_stored, checks=checks), subjects, AT_ONCE)
-    seen = [[(one, _places(of, one)) for one in of.nodes.seen.values()] for of in subjects]
-    places = (place for nodes in seen for _, own in nodes for place in own)
-    backlogs = await _measure(owners, places)
+    seen = [[(one, _boundaries(of, one)) for one in of.nodes.seen.values()] for of in subjects]
+    boundaries = (place for nodes in seen for _, own in nodes for place in own)
+    backlogs = await _measure(owners, boundaries)
     for subject, info, nodes in zip(subjects, stored, seen, strict=True):
         found = [
             _node(runtime, subject, one, [backlogs.get((at.vcid, place)) for at, place in own])
@@ -138,7 +138,7 @@ async def _is_passed(partitions: FollowedPartitions, newest: SnapshotHead) -> bo
 def _snapshot(listed: ListedSnapshot, head: SnapshotHead | None, first: int) -> SnapshotInfo:
     if head is None:
         return SnapshotInfo(number=listed.number)
-    positions = [position_of(saved, at) for at, saved in enumerate(head.positions, first)]
+    positions = [position_of(saved, at).before() for at, saved in enumerate(head.positions, first)]
     tombstones = [saved.tombstones_end for saved in head.positions]
     return SnapshotInfo(
         number=head.number,
@@ -155,22 +155,24 @@ def _snapshot(listed: ListedSnapshot, head: SnapshotHead | None, first: int) -> 
     )
 
 
-def _places(subject: Subject, seen: Sighting) -> list[Place]:
+def _boundaries(subject: Subject, seen: Sighting) -> list[PartitionBoundary]:
     """Return where a node stands in each partition, or nothing if that is unknown."""
     try:
         named = {at.partition: at for at in positions_in(seen.report.bookmark)}
         records = subject.partitions.records()
     except InvalidRequest, Refused:
         return []
-    return [(record, named.get(partition_number(record), Position(0))) for record in records]
+    return [(record, named.get(partition_number(record), Boundary(0))) for record in records]
 
 
-async def _measure(owners: Owners, places: Iterable[Place]) -> dict[tuple[int, Position], Backlog]:
+async def _measure(
+    owners: Owners, boundaries: Iterable[PartitionBoundary]
+) -> dict[tuple[int, Boundary], Backlog]:
     """Ask each leader once for all nodes. What a leader does not answer in time is left out."""
-    wanted: dict[int, tuple[VchannelRecord, set[Position]]] = {}
-    for record, position in places:
+    wanted: dict[int, tuple[VchannelRecord, set[Boundary]]] = {}
+    for record, position in boundaries:
         wanted.setdefault(record.vcid, (record, set()))[1].add(position)
-    found: dict[tuple[int, Position], Backlog] = {}
+    found: dict[tuple[int, Boundary], Backlog] = {}
 
     async def ask(vcid: int) -> None:
         record, positions = wanted[vcid][0], sorted(wanted[vcid][1])[:MOST_REPORTS]

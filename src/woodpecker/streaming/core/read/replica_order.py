@@ -24,7 +24,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import Boundary, Position
 
 TICK_BITS = 64
 _SEQ = attrgetter("seq")
@@ -81,7 +81,7 @@ def deadlocked(stopped: Stopped) -> list[Barrier]:
 
 
 def passed_without(
-    barrier: Barrier, stopped: Stopped, positions: Sequence[Position], points: Sequence[Position]
+    barrier: Barrier, stopped: Stopped, positions: Sequence[Boundary], points: Sequence[Boundary]
 ) -> list[int]:
     """Return the partitions that will never reach a barrier [C854].
 
@@ -99,7 +99,7 @@ def passed_without(
 class End(NamedTuple):
     """A partition ends below a position, or else before the first batch at or after a tick."""
 
-    position: Position
+    position: Boundary
     tick: int = 1 << TICK_BITS
 
 

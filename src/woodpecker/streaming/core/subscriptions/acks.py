@@ -10,12 +10,12 @@ oldest such message, or else the position that deliveries and ``Progress`` frame
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import Boundary, Position
 
 Range = tuple[Position, Position]  # first, last message; inclusive
 # Tuples stand for positions here, because they are several times cheaper to make and to compare.
-Place = tuple[int, int, int, int, int]  # all fields of a position
-Key = tuple[int, int]  # its seq and index, which sort directly before its place
+Fields = tuple[int, int, int, int, int]  # all those of a message's position
+Key = tuple[int, int]  # its seq and index, which sort directly before its fields
 
 _WAITING, _ACKED = 0, 1
 _RUN_START = bytes([_WAITING, _ACKED])
@@ -34,8 +34,8 @@ class Acks:
         self.outstanding = 0
         self._most = most
         self._stored_ranges = ranges  # acknowledged by earlier consumers
-        self._reach(done)
-        self._places: list[Place] = []  # of the delivered messages, in order
+        self._reach(done.before())
+        self._delivered: list[Fields] = []  # of the delivered messages, in order
         self._states = bytearray()  # of each of them, from ``_oldest`` on
         self._oldest = 0  # the index of the first one that waits, or else their number
         self._runs = 0  # the number of runs of acknowledged messages above that one
@@ -48,23 +48,23 @@ class Acks:
         at = bisect_right(self._stored_ranges, position, key=_first) - 1
         return at >= 0 and position <= self._stored_ranges[at][1]
 
-    def delivered(self, places: Sequence[Place]) -> set[Place]:
+    def delivered(self, messages: Sequence[Fields]) -> set[Fields]:
         """Record the stream's next messages. Return the known ones, which count as acknowledged."""
-        if not places:
+        if not messages:
             return set()
         self._drop_acked_prefix()
-        ranges, start = self._stored_ranges, len(self._places)
+        ranges, start = self._stored_ranges, len(self._delivered)
         may_be_known = bool(ranges) and self._reached <= ranges[-1][1]
-        self._places += places
-        self._states += bytes(len(places))
-        self.outstanding += len(places)
-        seq, index, *rest = places[-1]
-        self._reach(Position(seq, index + 1, *rest))
+        self._delivered += messages
+        self._states += bytes(len(messages))
+        self.outstanding += len(messages)
+        seq, index, *rest = messages[-1]
+        self._reach(Boundary(seq, index + 1, *rest))
         if not may_be_known:
             return set()
-        known = {place for place in places if self.is_known(Position(*place))}
-        for at, place in enumerate(places, start):
-            if place in known:
+        known = {fields for fields in messages if self.is_known(Position(*fields))}
+        for at, fields in enumerate(messages, start):
+            if fields in known:
                 self._mark_acked(at)
         self._drop_acked_prefix()
         return known
@@ -72,13 +72,13 @@ class Acks:
     def awaits(self, position: Position) -> bool:
         """Return whether a message with this position and this tick is outstanding."""
         at = self._find_waiting((position.seq, position.index))
-        return at is not None and self._places[at][2] == position.tick
+        return at is not None and self._delivered[at][2] == position.tick
 
     def ack(self, key: Key) -> None:
         """Acknowledge one message. A repeat is harmless, and one beyond ``limit`` has no effect."""
-        places, oldest = self._places, self._oldest
+        messages, oldest = self._delivered, self._oldest
         # Most programs acknowledge in order.
-        if not self._runs and oldest + 1 < len(places) and places[oldest][:2] == key:
+        if not self._runs and oldest + 1 < len(messages) and messages[oldest][:2] == key:
             self._oldest = oldest + 1
             self.outstanding -= 1
         elif (at := self._find_waiting(key)) is not None:
@@ -88,25 +88,25 @@ class Acks:
     def ack_through(self, key: Key) -> None:
         """Acknowledge a message and all that were handed out before it."""
         states, oldest = self._states, self._oldest
-        end = bisect_left(self._places, (key[0], key[1] + 1), oldest)
+        end = bisect_left(self._delivered, (key[0], key[1] + 1), oldest)
         self._oldest = self._next_waiting(end)
         self.outstanding -= states.count(_WAITING, oldest, end)
         self._runs -= states.count(_RUN_START, oldest, self._oldest)
         self._drop_acked_prefix()
 
-    def progress(self, position: Position) -> None:
+    def progress(self, position: Boundary) -> None:
         """Record that the stream has no further message for this consumer below ``position``."""
         if (position.seq, position.index) > self.limit:
             self._reach(position)
 
-    def _reach(self, position: Position) -> None:
+    def _reach(self, position: Boundary) -> None:
         self._reached = position
         self.limit: Key = position.seq, position.index
 
     def _find_waiting(self, key: Key) -> int | None:
-        places = self._places
-        at = bisect_left(places, key, self._oldest)
-        is_there = at < len(places) and places[at][:2] == key
+        messages = self._delivered
+        at = bisect_left(messages, key, self._oldest)
+        is_there = at < len(messages) and messages[at][:2] == key
         return at if is_there and self._states[at] == _WAITING else None
 
     def _mark_acked(self, at: int) -> None:
@@ -128,14 +128,14 @@ class Acks:
 
     def _drop_acked_prefix(self) -> None:
         # Waiting for half of them keeps the cost for each message constant.
-        if self._oldest * 2 >= len(self._places):
-            del self._places[: self._oldest], self._states[: self._oldest]
+        if self._oldest * 2 >= len(self._delivered):
+            del self._delivered[: self._oldest], self._states[: self._oldest]
             self._oldest = 0
 
     @property
-    def done(self) -> Position:
+    def done(self) -> Boundary:
         """The position below which every message is acknowledged, including its ``low``."""
-        return Position(*self._places[self._oldest]) if self.outstanding else self._reached
+        return Boundary(*self._delivered[self._oldest]) if self.outstanding else self._reached
 
     @property
     def ranges(self) -> tuple[Range, ...]:
@@ -144,17 +144,18 @@ class Acks:
         If there are more than a record can store, these are the lowest. The messages of the other
         ranges are delivered again to the next consumer.
         """
-        places, states, end = self._places, self._states, self._oldest
+        messages, states, end = self._delivered, self._states, self._oldest
         found: list[Range] = []
         while len(found) < self._most and (first := states.find(_ACKED, end)) >= 0:
             end = self._next_waiting(first)
-            found.append((Position(*places[first]), Position(*places[end - 1])))
+            found.append((Position(*messages[first]), Position(*messages[end - 1])))
         return (*found, *self._ranges_ahead())[: self._most]
 
     def _ranges_ahead(self) -> list[Range]:
-        at = bisect_right(self._stored_ranges, self._reached, key=_first)
+        reached: Position = self._reached
+        at = bisect_right(self._stored_ranges, reached, key=_first)
         ahead = list(self._stored_ranges[max(0, at - 1) :])
-        return [(max(first, self._reached), last) for first, last in ahead if last >= self._reached]
+        return [(max(first, reached), last) for first, last in ahead if last >= reached]
 
     @property
     def is_full(self) -> bool:
