@@ -27,7 +27,8 @@ def promote_topics(options: CheckOptions, *, force: bool) -> None:
     verdicts: list[Readiness] = []
 
     def show(promoted: list[Promoted]) -> None:
-        verdict = joined(verdicts, options.allowed if verdicts else ())
+        late = Readiness(remarks=promotion.late_beginnings(promoted))
+        verdict = joined([*verdicts, late], options.allowed if verdicts else ())
         if options.session.is_json:
             print_json({"topics": promoted, "forced": force, **as_json(verdict)})
             return

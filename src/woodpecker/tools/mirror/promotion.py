@@ -25,10 +25,22 @@ from woodpecker.tools.mirror.survey_groups import read_groups
 
 @dataclass(frozen=True, slots=True)
 class Promoted:
-    """A topic that is writable now, and the offset at which each partition's copy ended."""
+    """A topic that is writable now, and the offsets at which its partitions' copies end and begin."""
 
     topic: str
     ends: Sequence[int]
+    starts: Sequence[int]
+
+
+def late_beginnings(promoted: Sequence[Promoted]) -> list[str]:
+    """Say which topics cannot rebuild a replica's state [C1400]."""
+    names = [topic.topic for topic in promoted if any(topic.starts)]
+    text = (
+        f"the first messages of {first_few(names)} were removed in the source, and a mirror copies "
+        "no snapshots. A replica is refused here unless it has a snapshot in this service. To move "
+        "a replica's state too, restore the channel from a backup of the source"
+    )
+    return [text] if names else []
 
 
 async def promote(
@@ -57,7 +69,8 @@ async def promote(
         assert topic.here is not None
         ends = [partition.offsets.copied for partition in topic.facts.partitions]
         await link.mirrors.promote(topic.here, ends)
-        return Promoted(topic.here.name, ends)
+        starts = [partition.offsets.start for partition in topic.facts.partitions]
+        return Promoted(topic.here.name, ends, starts)
 
     names = [topic.name for topic in topics]
     scope = Scope(mirrors=names, selection=selection, acls=acls, allowed=allowed, watch_ms=watch_ms)
@@ -129,7 +142,8 @@ async def force(mirrors: Mirrors, topics: Sequence[Channel]) -> list[Promoted]:
         if STOPPED in dict(topic.attributes):
             await mirrors.change(ChangeChannel(name=topic.name, without=(STOPPED,)))
         states = await mirrors.describe(await mirrors.partitions(topic))
-        return Promoted(topic.name, [state.promoted_at for state in states])
+        ends = [state.promoted_at for state in states]
+        return Promoted(topic.name, ends, [state.start for state in states])
 
     return await in_pool(make_writable, topics, AT_ONCE)
 
@@ -142,8 +156,9 @@ async def promoted_earlier(mirrors: Mirrors, selection: Selection) -> list[Promo
         # A log that has lost its newest records with a disk may have lost its promotion too.
         if any(state.is_mirrored for state in states):
             return await force(mirrors, [topic])
-        ends = [state.promoted_at for state in states if state.promoted_at >= 0]
-        return [Promoted(topic.name, ends)] if ends else []
+        copied = [state for state in states if state.promoted_at >= 0]
+        ends, starts = [state.promoted_at for state in copied], [state.start for state in copied]
+        return [Promoted(topic.name, ends, starts)] if ends else []
 
     topics = [
         topic

@@ -6,9 +6,10 @@ import pytest
 from tests.integration.access.access_kit import commit, join_request, offsets
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
+from tests.unit.tools.backup.kit import read, take
 from tests.unit.tools.mirror.kit import ALL, Pair, a_pair, messages_of
 
-from woodpecker.errors import Conflict, InvalidRequest, Unavailable
+from woodpecker.errors import Conflict, InvalidRequest, OutOfRange, Unavailable
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.groups_api import (
     DeleteGroupsRequest,
@@ -18,6 +19,8 @@ from woodpecker.kafka.wire.groups_api import (
 )
 from woodpecker.kafka.wire.records_api import FetchRequest
 from woodpecker.streaming.codec.kafka_records import Record, pack
+from woodpecker.streaming.core.batch_meta import Trim
+from woodpecker.streaming.node.mirror import partitions
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools.mirror import pipeline, promotion
 from woodpecker.tools.mirror.core.facts import Stage
@@ -228,6 +231,71 @@ async def test_a_new_mirror_begins_where_its_source_does_and_marks_empty_partiti
                 await asyncio.sleep(3)
         assert sorted(ends) == [0, 2]
         assert [one.ends for one in await pair.promote()] == [[0, 2]]
+
+
+@pytest.mark.parametrize("start", [1, 2, 3], ids=["in a batch", "between batches", "at the end"])
+@pytest.mark.parametrize("has_cut", [True, False], ids=["new", "copied by 0.7.0"])
+@on_virtual_time
+async def test_a_replica_is_refused_by_a_copy_that_began_late(start, has_cut, monkeypatch):
+    if not has_cut:
+        monkeypatch.setattr(partitions, "cut_after_skip", lambda *_: Trim(before=0))
+    async with a_pair() as pair:
+        await pair.there.create("whole")
+        for topic in ("t", "whole"):
+            await pair.there.produce(topic, batch(b"0", b"1"))
+            await pair.there.produce(topic, batch(b"2"))
+        await trim(pair, start)
+        await pair.copy()
+        (note,) = promotion.late_beginnings(await pair.promote())
+        assert "first messages of t were removed" in note
+        late, whole = [await pair.target.native.open_channel(name) for name in ("t", "whole")]
+        with pytest.raises(OutOfRange, match="first messages"):
+            await late.replica(lambda _: None)
+        assert await read(late) == [*range(start, 3)]
+        seen = []
+        async with await whole.replica(seen.extend):
+            assert len(seen) == 3
+
+
+@on_virtual_time
+async def test_of_the_readers_of_an_empty_copy_only_replicas_need_its_first_messages():
+    async with a_pair() as pair:
+        await pair.there.produce("t", batch(b"0"))
+        await pair.there.produce("t", batch(b"1"))
+        await trim(pair, 1)
+        append = pair.mirrors.append
+
+        async def slowly(ranges):
+            await asyncio.sleep(3)
+            return await append(ranges)
+
+        pair.mirrors.append = slowly
+        async with pair.running():
+            channel = await pair.target.native.open_channel("t")
+            async with await channel.replica(lambda _: None) as replica:
+                (first,) = await take(channel.consume(), 1)
+                assert first.payload == b"1"
+                with pytest.raises(OutOfRange, match="expired or were trimmed"):
+                    await replica.catch_up()
+
+
+@on_virtual_time
+async def test_readers_notice_the_messages_that_a_mirror_has_skipped():
+    async with a_pair() as pair:
+        await pair.there.produce("t", batch(b"0"))
+        await pair.copy()
+        channel, seen = await pair.target.native.open_channel("t"), []
+        async with await channel.replica(seen.extend) as running:
+            await pair.there.produce("t", batch(b"1"))
+            await pair.there.produce("t", batch(b"2"))
+            await trim(pair, 2)
+            await pair.copy(allow_gaps=True)
+            with pytest.raises(OutOfRange, match="expired or were trimmed"):
+                await running.catch_up()
+        assert [one.payload for one in seen] == [b"0"]
+        with pytest.raises(OutOfRange, match="expired or were trimmed"):
+            await read(channel, start=seen[0].position.after())
+        assert await read(channel) == [2]
 
 
 @on_virtual_time

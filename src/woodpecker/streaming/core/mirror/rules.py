@@ -16,12 +16,14 @@ As in ``admission.py``, each decision rests on the fold with all sequenced recor
   has moved may depend on a copied offset for as long as its partition is idle.
 - [C194] Age and size remove nothing before promotion (``expiry.limits_of``), and neither do users
   (``admission.trim_refusal``), because a consumer that moves here may need all that the source keeps.
+- [C1400] What the source removed before it was copied counts as removed here. A reader that needs
+  those messages is refused, as it would be in the source.
 """
 
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from woodpecker.streaming.core.batch_meta import Gap, MirroredRecords, Promote
+from woodpecker.streaming.core.batch_meta import ExactCut, Gap, MirroredRecords, Promote
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed, Group, changes
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -57,6 +59,20 @@ def with_gaps(batches: Iterable[Copied], first: int, end: int, leader_epoch: int
     if offset < end:
         found.append(Copied(offset, Gap(count=end - offset, leader_epoch=leader_epoch)))
     return found
+
+
+def cut_after_skip(fold: Fold, vcid: int, start: int) -> ExactCut:
+    """Return the record that follows a gap which has skipped to the source's start [C1400].
+
+    The skipped messages have no position here, so the cut itself stands for them.
+    """
+    end, offset = fold.next_seq + 1, min(start, fold.offsets[vcid].next)
+    return ExactCut(before=end, offset=offset, removed_end=(end, 0))
+
+
+def began_late(fold: Fold, vcid: int) -> bool:
+    """Return whether a copy lacks the first offsets, for which versions up to 0.7.0 wrote no cut."""
+    return (vcid in fold.mirrors or vcid in fold.promotions) and fold.offsets[vcid].start > 0
 
 
 def copy_refusal(fold: Fold, vcid: int, offset: int) -> Refusal | None:

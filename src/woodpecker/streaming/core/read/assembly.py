@@ -26,6 +26,7 @@ from woodpecker.streaming.core.batch_meta import (
     Cut,
     Data,
     Delete,
+    ExactCut,
     Grant,
     Records,
     Trim,
@@ -98,6 +99,8 @@ class Assembly[Content]:
     Attributes:
         next_seq: the seq of the next batch to feed.
         is_gone: whether the channel's Delete was fed, after which nothing is delivered.
+        skipped_to: the seq after a cut that stands for messages which a mirror has skipped, if the
+            reader began before it [C1400]. Otherwise it is 0.
         held_bytes: the size of the content held for open transactions, at most ``assembly_bytes``.
         cut: the number of transactions that committed at or after the start, but were dropped
             because they began before ``read_from``.
@@ -107,6 +110,7 @@ class Assembly[Content]:
         """Begin at the seq ``read_from``, which is the start's ``low`` or the log's first seq."""
         self.next_seq = read_from
         self.is_gone = False
+        self.skipped_to = 0
         self.held_bytes = 0
         self.cut = 0
         self._vcid = vcid
@@ -152,9 +156,14 @@ class Assembly[Content]:
                 self.is_gone = True
                 for txn in list(self._open):
                     self._drop(txn)
-            case Trim(before=before) | Cut(before=before):
-                self.skip_below(Position(before))
+            case Trim() | Cut():
+                self._trim(meta.seq, body)
         return None
+
+    def _trim(self, seq: int, record: Trim | Cut) -> None:
+        if isinstance(record, ExactCut) and self._start.seq <= seq < record.removed_end[0]:
+            self.skipped_to = record.before
+        self.skip_below(Position(record.before))
 
     def drop_content(self) -> None:
         """Free the memory of the open transactions."""

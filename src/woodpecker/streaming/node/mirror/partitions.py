@@ -20,10 +20,22 @@ from woodpecker.streaming.codec.kafka_records import (
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.archive.expiry import first_tick, occupied_bytes
-from woodpecker.streaming.core.batch_meta import MirrorComplete, MirroredRecords, Promote, Revert
+from woodpecker.streaming.core.batch_meta import (
+    Gap,
+    MirrorComplete,
+    MirroredRecords,
+    Promote,
+    Revert,
+)
 from woodpecker.streaming.core.mirror.health import decode
 from woodpecker.streaming.core.mirror.reverting import judge_revert
-from woodpecker.streaming.core.mirror.rules import Copied, copy_refusal, judge_promotion, with_gaps
+from woodpecker.streaming.core.mirror.rules import (
+    Copied,
+    copy_refusal,
+    cut_after_skip,
+    judge_promotion,
+    with_gaps,
+)
 from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.mirrors import LastCopy
@@ -153,6 +165,8 @@ class PartitionRequests:
         for number, (offset, body, payload) in enumerate(records, 1):
             await self._wait_until_admitted(vcid, offset, len(payload))
             leader.write_record(body, vcid=vcid, payload=payload)
+            if number == 1 and isinstance(body, Gap) and offset < copied.start:
+                leader.starts.move(vcid, cut_after_skip(fold, vcid, copied.start))
             leader.context.quotas.wrote(leader.name, fold, vcid, len(payload), _writer_of(vcid))
             self._has_written = True
             if number == needed:

@@ -50,7 +50,7 @@ from woodpecker.streaming.node.read.outgoing_batches import (
     outgoing_of,
     outgoing_of_entry,
 )
-from woodpecker.streaming.node.read.starts import FROM_FIRST_KEPT, Begin
+from woodpecker.streaming.node.read.starts import Begin, wants_first_kept
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.serving import Serving
 
@@ -113,7 +113,7 @@ class ServedConsumer:
         # Ephemeral messages in earlier slots were sent before this consumer connected.
         self._first_live_slot = serving.tail.next_number
         # Retention may move the start again before the first message has been read.
-        self._reader.follows_start = wish.start.form in FROM_FIRST_KEPT
+        self._reader.follows_start = wants_first_kept(wish.start)
         # These messages are waiting for credit.
         self._held: OutgoingBatch | None = None
         # The remaining steps of the batch to which they belong.
@@ -445,6 +445,11 @@ class ServedConsumer:
         elif self._reader.assembly.is_gone:
             text = "the channel was deleted; all that was in it has been delivered"
             self.refuse(Refusal(kind=ErrorCode.GONE, message=text))
+        elif first := self._reader.assembly.skipped_to:
+            self._reader.assembly.skipped_to = 0
+            channel = self._serving.sequencer.fold.vchannels.get(self.vcid)
+            if channel is not None and not self._reader.follows_start:
+                self.refuse(out_of_range(channel, first - 1, first))
 
     def _is_past(self, position: Position, tick: int) -> bool:
         match self._stop.form:

@@ -11,6 +11,7 @@ from woodpecker.streaming.core.archive.search import read_low
 from woodpecker.streaming.core.backup.history import of_later_copy, of_no_leader
 from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.fold import Vchannel
+from woodpecker.streaming.core.mirror.rules import began_late
 from woodpecker.streaming.core.read.assembly import read_from
 from woodpecker.streaming.core.read.start import ChannelStart, out_of_range
 from woodpecker.streaming.core.refusals import CUT_OFF, FOREIGN, ErrorCode, Refusal, Refused
@@ -37,6 +38,15 @@ class Begin:
 
     position: Position
     read_from: int
+
+
+def wants_first_kept(start: Start) -> bool:
+    """Return whether a reader may skip what is removed before it gets its first message.
+
+    A replica begins at the first tick because it needs every message [C261].
+    """
+    is_from_nothing = start.form is StartForm.TICK and start.value == FIRST_TICK
+    return start.form in FROM_FIRST_KEPT and not is_from_nothing
 
 
 async def channel_of(serving: Serving, vcid: int) -> Vchannel:
@@ -134,6 +144,8 @@ async def may_have_gap(serving: Serving, vcid: int, start: Start) -> bool:
         return False
     fold, channel = serving.sequencer.fold, await channel_of(serving, vcid)
     kept = serving.starts.sequenced(vcid)
+    if start.value <= FIRST_TICK and began_late(fold, vcid):
+        return True
     has_first_offset = kept.is_exact and not kept.offset and vcid in fold.offsets
     if has_first_offset or kept.removed_end <= Position(channel.seq + 1):
         return False
