@@ -1,7 +1,8 @@
-"""What feature level 11 stores of conditional writes."""
+"""What feature levels 11 and 12 store of conditional writes."""
 
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.tables.key_guards import GuardKeys
 from woodpecker.streaming.core.write.admission import Admit, data_meta, meta_of
 from woodpecker.streaming.core.write.conditions import with_verdicts
 
@@ -28,3 +29,18 @@ def _story() -> tuple[Fold, list[kinds.StreamColumn]]:
 
 
 FOLD, COLUMNS = _story()
+
+GUARDS = [GuardKeys(number=1, count=4), GuardKeys(number=1, count=4, is_agreed=True)]
+GUARD_COLUMNS = [kinds.StreamColumn(term=2, limit=90, low=5, body=body, vcid=7) for body in GUARDS]
+
+
+def guarded() -> Fold:
+    """Return the fold of a log in which a partition has agreed to take only its own keys."""
+    fold = Fold()
+    records = [
+        (kinds.Term(incarnation="i", features=12), 0),
+        *((body, 7) for body in (kinds.Create(name="orders:1"), *GUARDS)),
+    ]
+    for tick, (body, vcid) in enumerate(records):
+        fold.apply(meta_of(fold, body, tick=tick, limit=90, vcid=vcid))
+    return fold

@@ -530,6 +530,16 @@ BINARY = [
         value=owner_samples.COLUMNS,
     ),
     Golden(
+        file="stream-guard-checkpoint.v9",
+        make=lambda: encode_checkpoint(condition_samples.guarded()),
+        value=condition_samples.guarded(),
+    ),
+    Golden(
+        file="stream-guard-columns.v1",
+        make=lambda: stream_samples.encode_columns(condition_samples.GUARD_COLUMNS),
+        value=condition_samples.GUARD_COLUMNS,
+    ),
+    Golden(
         file="stream-condition-checkpoint.v8",
         make=lambda: encode_checkpoint(condition_samples.FOLD),
         value=condition_samples.FOLD,

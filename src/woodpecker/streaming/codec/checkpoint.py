@@ -33,6 +33,7 @@ from woodpecker.streaming.core.steps import SLICES_A_STEP, Steps, at_once, in_ch
 from woodpecker.streaming.core.subscriptions.records import SubscriptionRow
 from woodpecker.streaming.core.tables.archive import Archive
 from woodpecker.streaming.core.tables.holds import Hold, Holder
+from woodpecker.streaming.core.tables.key_guards import KeyGuard
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.tables.participants import AbortedTxn, ClosedTxn, OpenTxn
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
@@ -101,6 +102,7 @@ class _Fold(msgspec.Struct, array_like=True):
     write_ends: list[msgspec.Raw] = []
     owners: list[msgspec.Raw] = []
     group_owners: list[msgspec.Raw] = []
+    key_guards: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -133,6 +135,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "holds": msgspec.msgpack.Decoder(tuple[tuple[int, Holder], Hold]).decode,
     "releases": msgspec.msgpack.Decoder(tuple[int, int]).decode,
     "owners": msgspec.msgpack.Decoder(tuple[tuple[int, str], str]).decode,
+    "key_guards": msgspec.msgpack.Decoder(tuple[int, KeyGuard]).decode,
     "group_owners": msgspec.msgpack.Decoder(tuple[str, str]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
@@ -240,7 +243,7 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
 
 
 def _format_of(fold: Fold) -> int:
-    if fold.owners or fold.group_owners:
+    if fold.owners or fold.group_owners or fold.key_guards:
         return 9
     if fold.writes_from >= 0 or fold.holds or fold.releases:
         return 8

@@ -15,6 +15,7 @@ from woodpecker.streaming.core.queues.records import QueueRecord
 from woodpecker.streaming.core.splits.records import Cede, SharedBytes
 from woodpecker.streaming.core.subscriptions.records import SubscriptionRecord
 from woodpecker.streaming.core.tables.holds import ChangeHold
+from woodpecker.streaming.core.tables.key_guards import GuardKeys
 from woodpecker.streaming.core.tables.owners import SetOwner
 from woodpecker.streaming.core.txn.records import TxnRecord
 
@@ -277,6 +278,7 @@ Body = (
     | SubscriptionRecord
     | ChangeHold
     | SetOwner
+    | GuardKeys
     | Cede
     | SharedBytes
 )  # fmt: skip

@@ -71,6 +71,7 @@ from woodpecker.streaming.core.tables.channels import (
 from woodpecker.streaming.core.tables.groups import ConsumerGroupTable, GroupTable, ShareGroupTable
 from woodpecker.streaming.core.tables.holds import ChangeHold, HoldTable, ReleaseTable
 from woodpecker.streaming.core.tables.kafka_producers import KafkaProducerTable
+from woodpecker.streaming.core.tables.key_guards import GuardKeys, KeyGuardTable
 from woodpecker.streaming.core.tables.mirrors import (
     LastCopy,
     MirroredGroupTable,
@@ -169,6 +170,7 @@ class Fold:
     write_ends: WriteEndTable = field(default_factory=WriteEndTable)
     owners: OwnerTable = field(default_factory=OwnerTable)
     group_owners: GroupOwnerTable = field(default_factory=GroupOwnerTable)
+    key_guards: KeyGuardTable = field(default_factory=KeyGuardTable)
 
     @property
     def low(self) -> int:
@@ -281,6 +283,8 @@ class Fold:
         elif isinstance(body, kinds.JudgedData):
             self._apply_data(meta, body)
             self.sessions.add_conflicts(body)
+        elif isinstance(body, GuardKeys) and vcid in self.vchannels:
+            self.key_guards.apply(vcid, body, meta.seq)
         else:
             self._apply_control(meta, body, vcid)
 
@@ -298,6 +302,7 @@ class Fold:
                 self._revert(vcid)
             case kinds.Grow() if vcid in self.offsets:
                 self.growths.add(vcid, GrowthCut(body.count, meta.seq, self.offsets[vcid].next))
+                self.key_guards.grow(vcid, body.count, meta.seq)
             case kinds.Delete():
                 self.drop_channel(vcid, meta.tick)
             case kinds.Grant():
@@ -337,6 +342,8 @@ class Fold:
     def _revert(self, vcid: int) -> None:
         if vcid in self.offsets and vcid not in self.mirrors:
             self.promotions.pop(vcid, None)
+            # Nobody checks the keys of what is copied.
+            self.key_guards.pop(vcid, None)
             self.mirrors[vcid] = self.promoted_copies.pop(vcid, LastCopy())
 
     def _apply_group(self, body: _GroupRecord, tick: int) -> None:
@@ -447,6 +454,7 @@ class Fold:
         self.starts.pop(vcid, None)
         self.growths.pop(vcid, None)
         self.write_ends.pop(vcid, None)
+        self.key_guards.pop(vcid, None)
         self.mirrors.pop(vcid, None)
         self.promotions.pop(vcid, None)
         self.promoted_copies.pop(vcid, None)

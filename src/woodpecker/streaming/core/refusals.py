@@ -12,6 +12,7 @@ TABLE_FULL = (
 SERVER_BUG = "server bug"  # the ``Refusal.reason`` when a batch fails the check before its write
 GROWN = "grown"  # a reason of INVALID, which sets ``actual`` to the new number of partitions
 CONDITIONAL = "conditional"  # a reason of INVALID and DENIED: only the conditions are at fault
+STRAY_KEY = "stray key"  # a reason of INVALID, which sets ``actual`` to the number of partitions
 FOREIGN = "foreign position"  # a reason of INVALID, which also sets ``earliest``
 CUT_OFF = "cut off"  # a reason of OUT_OF_RANGE: the position is not in this log's history
 

@@ -5,6 +5,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from tests.compatibility.golden import (
+    condition_samples,
     group_samples,
     growth_samples,
     hold_samples,
@@ -122,6 +123,7 @@ COLUMNS = [
     *growth_samples.COLUMNS,
     *hold_samples.COLUMNS,
     *owner_samples.COLUMNS,
+    *condition_samples.GUARD_COLUMNS,
 ]
 
 

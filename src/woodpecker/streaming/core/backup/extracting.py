@@ -34,6 +34,7 @@ from woodpecker.streaming.core.offsets import Offsets, counted
 from woodpecker.streaming.core.records import BroadcastRecord, VchannelRecord, partition_name
 from woodpecker.streaming.core.replicas.records import WHOLE
 from woodpecker.streaming.core.tables.holds import Hold
+from woodpecker.streaming.core.tables.key_guards import KeyGuard
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.tables.transactional_ids import Phase
 from woodpecker.streaming.core.values import GrowthCut
@@ -156,6 +157,9 @@ def add_partition(
     # The record may be older than a growth that the logs show.
     if cuts := tuple(cut for cut in source.growths.of(old) if cut.count <= topic.partitions):
         fold.growths[vcid] = cuts
+    if old in source.key_guards:
+        # The number of partitions may differ from the guard's, so they must agree again [C1239].
+        fold.key_guards[vcid] = KeyGuard(index, topic.partitions, fold.next_seq)
     for key in source.queues.keys_of(old):
         fold.queues.put((vcid, key[1]), source.queues[key])
     for key in source.subscriptions.keys_of(old):
