@@ -88,7 +88,7 @@ def test_both_kinds_of_consumers_read_the_newest_value_of_each_key(server):
         await_messages(channel, newest)
         assert consume(options) == newest
 
-        words = ["--compact", "--delete-retention-ms", "0", "--retention-bytes", "10GB"]
+        words = ["--compact", "--delete-retention-ms", "0", "--retention-bytes", "10GB", "--yes"]
         altered = json.loads(run(store, "--output", "json", "channel", "alter", "users", *words))
         assert (altered["retention_bytes"], altered["compaction"]["min_dirty_ratio"]) == (10**10, 0)
         # The last message stays, although it is a tombstone.

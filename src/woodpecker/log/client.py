@@ -13,7 +13,7 @@ from woodpecker.log.handle import Log
 from woodpecker.log.rules.commands import CreateLog
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.manifest import Options
-from woodpecker.log.rules.options import make_options
+from woodpecker.log.rules.options import LIMITS, lower_limits, make_options
 from woodpecker.log.upkeep import deletion
 from woodpecker.log.upkeep.background import BackgroundWorker, WorkReport
 
@@ -75,12 +75,14 @@ class Client:
 
         Args:
             name: The name of the log.
-            exist_ok: If the log exists, open it and leave its options unchanged.
+            exist_ok: If the log exists, open it and leave its options unchanged. If you give a
+                retention, it must keep at least as much as a new log would.
             attributes: Your own keys and values to store with the log, as strings.
             options: Log options such as ``mode``, ``compression`` and ``retention_age_s``.
                 ``woodpecker docs log-details`` lists them all.
         Raises:
-            AlreadyExists: The log exists, and ``exist_ok`` is false.
+            AlreadyExists: The log exists, and ``exist_ok`` is false or it keeps less than you ask
+                for.
             InvalidRequest: The name or an option is invalid.
             Unavailable: The store is unreachable.
             OutcomeUnknown: The log may have been created. Repeat the call with ``exist_ok=True``.
@@ -103,7 +105,14 @@ class Client:
         except AlreadyExists:
             if not exist_ok:
                 raise
-            return await self.open_log(name)
+            manifest = await env.catalog.read(name)
+            lower = lower_limits(manifest.options, wanted) if LIMITS & options.keys() else []
+            if lower:
+                found = " and ".join(f"{one}={getattr(manifest.options, one)}" for one in lower)
+                raise AlreadyExists(
+                    f"log {name!r} exists with {found}, and so keeps less than you ask for: change "
+                    "it with `woodpecker log alter`, or ask for what it has"
+                ) from None
         return Log(env, name, manifest.log_id)
 
     async def open_log(self, name: str) -> Log:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import time
 
 import pytest
 from tests.integration.streaming_kit import up
@@ -111,7 +112,7 @@ def test_a_compacted_channel_is_shown_without_ambiguity(cli, channel) -> None:
     cli.ok("produce", name, "--delete", "-m", "7")
     found = map(json.loads, cli.ok("consume", name, "--format", "jsonl").splitlines())
     assert [one.get("properties") for one in found] == [None, [["kafka.tombstone", ""]]]
-    cli.ok("channel", "alter", name, "--attribute", "kafka.retention.bytes=0")
+    cli.ok("channel", "alter", name, "--attribute", "kafka.retention.bytes=0", "--yes")
     shown = cli.ok("channel", "describe", name).decode()
     assert re.search(r"retention_age_s +no limit\nretention_bytes +keep nothing", shown)
     assert "max_lag_ms no limit" in shown
@@ -259,3 +260,23 @@ def test_a_forced_trim_advises_a_reset_of_a_queue_but_not_of_a_redrive(cli, tmp_
     add_dead_letter("kept")
     assert cli.json("subscription", "redrive", "jobs", "q")["messages"] == 1
     assert cli.ok(*work) == b"kept\n"
+
+
+def test_no_change_makes_messages_expire_unasked(cli, channel) -> None:
+    cli.ok("cluster", "retention", "--age-s", "1d", "--apply-to", channel)
+    # The shortest age is one second.
+    time.sleep(1.1)
+    for line, lost in (
+        (f"channel alter {channel} --retention-age-s 1s", f"10 messages of channel {channel}"),
+        ("cluster retention --age-s 1s", f"10 messages of channel {channel}"),
+        (f"channel alter {channel} --retention-bytes 1", "the oldest"),
+        (f"channel alter {channel} --compact", "the replaced and deleted values among 10 messages"),
+    ):
+        assert lost in cli.fails(3, *line.split()).partition("--yes to remove")[2]
+    assert cli.json("channel", "describe", channel)["retention_age_s"] == 86_400
+    cli.ok("channel", "alter", channel, "--retention-age-s", "2h", "--retention-bytes", "1GB")
+    cli.ok("cluster", "retention", "--age-s", "1s", "--yes")
+    assert "10 messages" in cli.fails(3, "cluster", "retention", "--apply-to", channel)
+    cli.ok("cluster", "retention", "--age-s", "0")
+    altered = cli.json("channel", "alter", channel, "--retention-age-s", "1s", "--yes")
+    assert altered["retention_age_s"] == 1

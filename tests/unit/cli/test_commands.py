@@ -188,7 +188,7 @@ def test_create_list_describe_alter(cli: Cli) -> None:
     assert (found["log_id"], found["attributes"]) == (made["log_id"], {"team": "x=y"})
     assert found["options"]["linger_ms"] == 5
     cli.ok(
-        "log", "alter", "b.1", "--linger-ms", "0", "--retention-age-s", "60", "--attribute", "k="
+        "log", "alter", "b.1", "--linger-ms", "0", "--retention-age-s", "60s", "--attribute", "k="
     )
     cli.ok("log", "alter", "b.1", "--retention-bytes", "5")
     cli.ok("log", "alter", "b.1", "--retention-age-s", "none")

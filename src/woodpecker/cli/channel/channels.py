@@ -27,7 +27,7 @@ from woodpecker.cli.common.output import (
 )
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_admin, with_streaming
-from woodpecker.cli.common.times import whole_seconds
+from woodpecker.cli.common.times import retention_age
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 
 if TYPE_CHECKING:
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.client.environment import Environment
+    from woodpecker.streaming.client.policy import Compaction
     from woodpecker.streaming.client.replicas.descriptions import ReplicaDescription
     from woodpecker.streaming.requests import Channel, CursorState
 
@@ -101,6 +102,27 @@ Mode = Annotated[
         "changed later.",
     ),
 ]
+ExistOk = Annotated[
+    bool,
+    typer.Option(
+        "--exist-ok",
+        help="Succeed if the channel exists, unless it keeps less or lacks the protection.",
+    ),
+]
+Age = Annotated[
+    int | None,
+    typer.Option(
+        parser=retention_age(), metavar="N|7d", help="Remove messages that are older than this."
+    ),
+]
+NewAge = Annotated[
+    int | None,
+    typer.Option(
+        parser=retention_age(),
+        metavar="N|7d",
+        help="Remove messages that are older than this. 0 means no limit.",
+    ),
+]
 ForcedGrowth = Annotated[
     bool, typer.Option("--force", help="Add the partitions even if a queue is ordered by key.")
 ]
@@ -155,15 +177,8 @@ def add_to(app: typer.Typer) -> typer.Typer:
 def create(
     ctx: typer.Context,
     names: NewNames,
-    exist_ok: Annotated[
-        bool, typer.Option("--exist-ok", help="Succeed if the channel already exists.")
-    ] = False,
-    retention_age_s: Annotated[
-        int | None,
-        typer.Option(
-            parser=whole_seconds, metavar="N|7d", help="Remove messages that are older than this."
-        ),
-    ] = None,
+    exist_ok: ExistOk = False,
+    retention_age_s: Age = None,
     attribute: NewAttributes = None,
     partitions: Partitions = 1,
     own_log: OwnLog = False,
@@ -262,27 +277,28 @@ def list_channels(
 ) -> None:
     """List the channels."""
     session: Session = ctx.obj
-
-    async def work(admin: AdminClient) -> list[Channel]:
-        from woodpecker.streaming.requests import ListChannels
-
-        found: list[Channel] = []
-        while True:
-            after = found[-1].name if found else ""
-            page = await admin.ask(
-                ListChannels(prefix=prefix, start_after=after, limit=PAGE), "list channels"
-            )
-            found += page.channels
-            if not page.more:
-                return found
-
-    found = with_admin(session, work)
+    found = with_admin(session, lambda admin: all_channels(admin, prefix))
     if sizes:
         print_sizes(session, [(info, _facts(info)) for info in found])
     elif session.is_json:
         print_json([_facts(info) for info in found])
     else:
         _print_list([_facts(info) for info in found])
+
+
+async def all_channels(admin: AdminClient, prefix: str = "") -> list[Channel]:
+    """Return the records of the channels, without their partitions."""
+    from woodpecker.streaming.requests import ListChannels
+
+    found: list[Channel] = []
+    while True:
+        after = found[-1].name if found else ""
+        page = await admin.ask(
+            ListChannels(prefix=prefix, start_after=after, limit=PAGE), "list channels"
+        )
+        found += page.channels
+        if not page.more:
+            return found
 
 
 def _print_list(channels: list[dict[str, Any]]) -> None:
@@ -436,14 +452,7 @@ def alter(
     partitions: Annotated[
         int | None, typer.Option(min=1, metavar="N", help="Increase the number of partitions to N.")
     ] = None,
-    retention_age_s: Annotated[
-        int | None,
-        typer.Option(
-            parser=whole_seconds,
-            metavar="N|7d",
-            help="Remove messages that are older than this. 0 means no limit.",
-        ),
-    ] = None,
+    retention_age_s: NewAge = None,
     attribute: Attributes = None,
     retention_bytes: policy.RetentionBytes = None,
     compact: policy.Compact = None,
@@ -454,10 +463,12 @@ def alter(
     protected: Protected = None,
     force: ForcedGrowth = False,
     if_number: IfNumber = None,
+    yes: Yes = False,
 ) -> None:
     """Change the settings of a channel.
 
-    Settings that you do not give keep their values.
+    Settings that you do not give keep their values. If the change makes messages expire that the
+    channel has now, the command counts them and asks.
     """
     session: Session = ctx.obj
     session.writable()
@@ -474,6 +485,8 @@ def alter(
             "nothing to change: give --partitions, --retention-age-s, --retention-bytes, --compact, "
             "--protected or --attribute"
         )
+    if not yes and (retention_age_s or retention_bytes or compact is not None or attributes):
+        _confirm_change(session, name, retention_age_s, retention_bytes, compaction, attributes)
 
     async def work(client: StreamingClient) -> None:
         channel = await client.alter_channel(
@@ -493,6 +506,36 @@ def alter(
         session.report(facts, f"changed channel {name}")
 
     with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)
+
+
+def _confirm_change(
+    session: Session,
+    name: str,
+    age_s: int | None,
+    size_bytes: int | None,
+    compaction: Compaction | bool | None,
+    attributes: dict[str, str],
+) -> None:
+    from woodpecker.cli.channel.expiring import confirm_losses, losses
+    from woodpecker.streaming.client.locating import locate
+    from woodpecker.streaming.client.policy import as_attributes, settings_in
+    from woodpecker.streaming.core.channels.keeping import altered
+    from woodpecker.streaming.core.channels.topic_policy import Options
+    from woodpecker.streaming.core.refusals import Refused
+
+    compact, settings = None if compaction is None else bool(compaction), settings_in(compaction)
+    options = Options(compact=compact, retention_bytes=size_bytes, retention_age_s=age_s)
+    given = (*attributes.items(), *as_attributes(settings))
+
+    async def work(client: StreamingClient) -> list[str]:
+        info, *_ = await locate(client.environment, name)
+        # The coordinator refuses what is invalid, and says why.
+        with suppress(Refused):
+            new = altered((info.attributes, info.retention_age_s), options, given, settings)
+            return [] if info.topic or (age_s or 0) < 0 else await losses(client, [(info, new)])
+        return []
+
+    confirm_losses(with_streaming(session, work, timeout_s=ASK_TIMEOUT_S))
 
 
 def _facts(info: Channel) -> dict[str, Any]:

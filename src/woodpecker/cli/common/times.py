@@ -9,6 +9,7 @@ from woodpecker.base.amounts import amount_of, other_forms, whole_number
 from woodpecker.cli.common.output import warn
 
 CENTURY_S = 978_307_200, 4_102_444_800  # 2001 to 2100
+UNIT_NEEDED_BELOW_S = 3_600
 
 
 def amount(
@@ -38,8 +39,26 @@ def _fraction(name: str, text: str) -> float | None:
         return None if found is None else float(found)
 
 
-# The commands that take these check the bounds themselves.
-whole_seconds, whole_milliseconds = amount("_s", -math.inf), amount("_ms", -math.inf)
+# The commands that take this check the bounds themselves.
+whole_milliseconds = amount("_ms", -math.inf)
+
+
+def check_unit(text: str, age_s: float) -> None:
+    """Refuse a short retention without a unit, whose author probably means days or hours."""
+    if 0 < age_s < UNIT_NEEDED_BELOW_S and text.strip()[-1].isdigit():
+        raise typer.BadParameter(
+            f"this would remove data after {age_s} seconds: add a unit, as in {age_s}d or {age_s}s"
+        )
+
+
+def retention_age(low: float = -math.inf, high: float = math.inf) -> Callable[[str], float]:
+    """Return the parser of a retention age."""
+
+    def parse(text: str) -> float:
+        check_unit(text, age_s := amount("_s", low, high)(text))
+        return age_s
+
+    return parse
 
 
 def warn_of_early_end(text: str | None, next_seq: int | None = None) -> None:

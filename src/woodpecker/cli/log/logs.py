@@ -13,6 +13,7 @@ from woodpecker.base.text import one_line
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.completion import log_names
 from woodpecker.cli.common.confirming import Yes, confirm
+from woodpecker.cli.common.opening import open_log
 from woodpecker.cli.common.output import (
     bytes_text,
     counted,
@@ -28,7 +29,7 @@ from woodpecker.cli.log.options import with_log_options
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Options
-from woodpecker.log.rules.options import make_options
+from woodpecker.log.rules.options import LIMITS, lower_limits, make_options
 from woodpecker.log.rules.service_logs import may_be_used, service_of
 
 if TYPE_CHECKING:
@@ -71,7 +72,7 @@ def create(
     name: Name,
     options: dict[str, Any],
     exist_ok: Annotated[
-        bool, typer.Option("--exist-ok", help="Succeed if the log already exists.")
+        bool, typer.Option("--exist-ok", help="Succeed if the log exists, unless it keeps less.")
     ] = False,
     attribute: Attributes = None,
 ) -> None:
@@ -287,14 +288,20 @@ def alter(
         str | None, typer.Option(metavar="URL", help="Store future segments at this URL.")
     ] = None,
     attribute: Attributes = None,
+    yes: Yes = False,
 ) -> None:
     """Change the options of a log.
 
-    The changes take effect with the next segment. --attribute replaces all attributes.
+    The changes take effect with the next segment. --attribute replaces all attributes. If a lower
+    limit makes entries expire that the log has now, the command counts them and asks.
     """
     session: Session = ctx.obj
     if not options and storage is None and attribute is None:
         raise InvalidRequest("nothing to change: give an option, --storage or --attribute")
+    if not yes and (limits := {one: options[one] for one in LIMITS & options.keys()}):
+        session.writable()
+        if lost := session.with_client(lambda client: _expiring(client, name, limits), reads=True):
+            confirm(f"remove {' and '.join(lost)} of log {name}", yes=yes)
 
     async def work(log: Log) -> None:
         await log.alter(
@@ -310,6 +317,23 @@ def alter(
             print(f"changed log {name}; the change takes effect with its next segment")
 
     session.with_log(name, work)
+
+
+async def _expiring(client: Client, name: str, limits: Mapping[str, object]) -> list[str]:
+    """Describe what a log would lose with these limits. Cursors only delay that."""
+    from woodpecker.cli.log.positions import seq_of
+
+    log = await open_log(client, name)
+    found, texts = await log.describe(), []
+    new = make_options(found.options, limits)
+    lower = lower_limits(new, found.options)
+    if "retention_age_s" in lower:
+        first = await seq_of(client, log, f"{new.retention_age_s}s", "--retention-age-s")
+        if first > found.trim_point:
+            texts.append(counted(first - found.trim_point, "entry"))
+    if "retention_bytes" in lower and (excess := found.bytes - (new.retention_bytes or 0)) > 0:
+        texts.append(f"up to {bytes_text(excess)} of the oldest entries")
+    return texts
 
 
 def end(ctx: typer.Context, name: Name) -> None:

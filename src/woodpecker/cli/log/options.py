@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from woodpecker.cli.common.help import sentence
+from woodpecker.cli.common.times import check_unit
 from woodpecker.config import bounds_text, parse_option
 from woodpecker.log.rules.manifest import Options
 from woodpecker.log.rules.options import BOUNDS, Bound
@@ -35,6 +36,8 @@ def with_log_options(command: Callable[..., None]) -> Callable[..., None]:
     def wrapper(**values: object) -> None:
         given = {name: values.pop(name, None) for name in BOUNDS}
         options = {n: parse_option(n, value) for n, value in given.items() if value is not None}
+        if isinstance(age_s := options.get("retention_age_s"), int):
+            check_unit(str(given["retention_age_s"]), age_s)
         command(**values, options=options)
 
     wrapper.__name__, wrapper.__doc__ = command.__name__, command.__doc__

@@ -30,6 +30,7 @@ class Bound:
     nullable: bool = False
 
 
+LIMITS = frozenset({"retention_age_s", "retention_bytes"})
 BOUNDS: dict[str, Bound] = {
     "mode": Bound(text="where open segments are written", choices=tuple(Kind)),
     "segment_max_bytes": Bound(
@@ -150,3 +151,9 @@ def _names(name: str, value: object) -> str:
 
 
 assert set(BOUNDS) == {f.name for f in fields(Options)}, "every option has its bounds"
+
+
+def lower_limits(options: Options, than: Options) -> list[str]:
+    """Name the limits by which the first options remove entries that the second would keep."""
+    pairs = {name: (getattr(options, name), getattr(than, name)) for name in sorted(LIMITS)}
+    return [name for name, (own, other) in pairs.items() if own and (not other or own < other)]

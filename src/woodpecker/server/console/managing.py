@@ -75,6 +75,7 @@ async def change_retention(backend: Backend, asked: Retaining) -> Change:
         name=info.name,
         # A limit that was harmless in the preview may remove messages if the old one was raised.
         confirm=f"{info.vcid}-{old_age_s or 'any'}-{'any' if old_bytes is None else old_bytes}",
+        needs_yes=True,
     )
     if asked.confirm:
         if (shown := _HELD.search(asked.confirm)) and _may_count(backend, Action.CONFIGURE, info):
@@ -149,7 +150,9 @@ def _limits(asked: Retaining) -> tuple[int | None, int | None]:
 
 
 def _flags(asked: Retaining, *, has_age: bool, has_size: bool) -> list[str]:
-    age, size = ["--retention-age-s", asked.age], ["--retention-bytes", asked.size]
+    # The command takes a short age only with its unit, which the preview shows.
+    unit = "s" if asked.age.strip()[-1:].isdigit() and asked.age.strip() != "0" else ""
+    age, size = ["--retention-age-s", asked.age.strip() + unit], ["--retention-bytes", asked.size]
     return age * has_age + size * has_size
 
 

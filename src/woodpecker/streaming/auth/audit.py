@@ -14,7 +14,7 @@ from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import AlreadyExists, WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.log.write.writer import LogWriter
 from woodpecker.observability.refusals import Seldom
@@ -33,7 +33,11 @@ async def open_audit_log(client: Client, name: str) -> LogWriter:
 
     Raises: WoodpeckerError.
     """
-    log = await client.create_log(PREFIX + name, exist_ok=True, retention_age_s=KEPT_S)
+    try:
+        log = await client.create_log(PREFIX + name, retention_age_s=KEPT_S)
+    except AlreadyExists:
+        # An operator may have chosen a shorter retention.
+        log = await client.open_log(PREFIX + name)
     return await log.open_writer()
 
 

@@ -32,6 +32,7 @@ from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.base import Service, declaration_of, members_only
 from woodpecker.streaming.requests.broadcasts import SendBroadcast
+from woodpecker.streaming.requests.existing import check_existing
 from woodpecker.streaming.requests.replicas import (
     DescribeReplicas,
     ReplicaRef,
@@ -243,6 +244,7 @@ async def _create(
     if request.exist_ok:
         found = await ask(requests.Locate(names=(request.name,)))
         if seen := _seen(authorizer, found.channels):
+            check_existing(request, (seen[0].attributes, seen[0].retention_age_s))
             return seen[0]
     principal = PRINCIPAL.get()
     text = explain(authorizer.permissions(principal), principal.who, Action.CREATE, request.name)

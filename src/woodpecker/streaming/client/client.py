@@ -169,7 +169,9 @@ class StreamingClient:
 
         Args:
             name: The name of the channel.
-            exist_ok: If the channel exists, open it and leave its options unchanged.
+            exist_ok: If the channel exists, open it and leave its options unchanged. If you give a
+                limit or ``compact``, it must keep at least as much as a new channel would. If you
+                give ``protected``, it must be protected.
             retention_age_s: Messages older than this may be removed. With None, there is no age
                 limit.
             attributes: Your own keys and values to store with the channel, as strings.
@@ -186,7 +188,8 @@ class StreamingClient:
                 or ``"object"`` for low cost. It cannot be changed later. With None, the channel
                 follows the cluster's mode.
         Raises:
-            AlreadyExists: The channel exists, and ``exist_ok`` is false.
+            AlreadyExists: The channel exists, and ``exist_ok`` is false, or it keeps less or is
+                less protected than you ask for.
             InvalidRequest: The name or an option is invalid, or the cluster cannot serve the mode.
             Unavailable: The service is unreachable.
             OutcomeUnknown: The channel may have been created. Repeat the call with
@@ -217,7 +220,8 @@ class StreamingClient:
                 self._env, request, f"create channel {name!r}", changes=True
             )
         except AlreadyExists:
-            if exist_ok and topic_if_first(name):
+            asks = retention_age_s or retention_bytes or compact or protected
+            if exist_ok and topic_if_first(name) and not asks:
                 return await self.open_channel(name)
             raise
         return self._handle(name, await partitions_of(self._env, info), announcements)

@@ -67,6 +67,7 @@ from woodpecker.streaming.requests import (
     ScopeSubscription,
 )
 from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore, RestoreBegun
+from woodpecker.streaming.requests.existing import check_existing
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 
 VCID_BLOCK = 1_000
@@ -214,7 +215,7 @@ class ChannelManager:
             Unavailable: nothing was done.
         """
         _check_retention(request)
-        request = checked(request)
+        request = asked = checked(request)
         attributes, age_s = repaired(
             with_mark(without_mark(first_attributes(request))), request.retention_age_s
         )
@@ -227,6 +228,8 @@ class ChannelManager:
         # Only the id tells our own creation from somebody else's, and a caller need not give one.
         request = replace(request, request=request.request or self._runtime.token())
         made = await self._made(request)
+        if request.exist_ok and made.request != request.request:
+            check_existing(asked, (made.attributes, made.retention_age_s))
         if request.exist_ok or made.request == request.request:
             await self._await_cover(made)
             if is_protected(request.attributes) and is_protected(made.attributes):

@@ -211,7 +211,7 @@ def warn_of_retention(ages: AgeLimits) -> None:
     for (kind, name), age_s in ages.removed.items():
         _log.warning(
             "retention would have emptied much of %s %s at once, so it now has no age limit. To "
-            "set that again, run `woodpecker %s alter %s --retention-age-s %d`",
+            "set that again, run `woodpecker %s alter %s --retention-age-s %ds`",
             kind, name, kind, name, age_s,
         )  # fmt: skip
     if ages.expiring:

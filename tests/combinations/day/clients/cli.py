@@ -60,7 +60,7 @@ class CliClient(Client):
         options = [f"--partitions={topic.partitions}"]
         options += ["--own-log"] if topic.own_log else []
         options += [f"--mode={topic.mode}"] if topic.mode else []
-        options += [f"--retention-age-s={topic.retention_s}"] if topic.retention_s else []
+        options += [f"--retention-age-s={topic.retention_s}s"] if topic.retention_s else []
         if topic.compaction_lag_ms:
             options += ["--compact", f"--min-compaction-lag-ms={topic.compaction_lag_ms}"]
         self.run("channel", "create", name, *options)
