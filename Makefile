@@ -63,7 +63,7 @@ help:
 	@echo 'Generated files:'
 	@echo '  make docs              build the manual as a site with search, and fail on a broken link'
 	@echo '  make figures           measure the tables of docs/reference/performance.md on an idle machine (ARGS=--help)'
-	@echo '  make proto             regenerate the Python code after a change of a .proto file'
+	@echo '  make proto             regenerate the Python code after a change of a .proto file (needs micromamba)'
 	@echo '  make openapi           regenerate docs/openapi.json after a change of /api/v1'
 	@echo '  make reference         regenerate docs/reference/python.md after a change of a public signature or docstring'
 	@echo '  make manifests         regenerate deploy/kubernetes after a change of the Helm chart (needs make servers)'
@@ -207,8 +207,9 @@ lint-macos: $(DEV)
 	@$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin
 
 # `make proto` pins an older compiler, whose output works with every protobuf that the `grpc` extra allows.
+# It comes from conda-forge, because PyPI has no wheel of that version for our Python.
 PROTO := src/woodpecker/streaming/proto
-PROTOC := .cache/protoc
+PROTOC := .cache/protoc/bin/protoc
 
 openapi: $(DEV)
 	@$(BIN)/python -m woodpecker.server.console.routes > docs/openapi.json
@@ -236,11 +237,11 @@ manifests: $(DEV)
 screenshots: $(DEV)
 	@$(BIN)/python demo/screenshots.py
 
-proto:
-	@$(PYTHON) -m venv $(PROTOC)
-	@$(PROTOC)/bin/python -m pip --disable-pip-version-check install --quiet grpcio-tools==1.71.2 $(OR_SAY_PIP)
-	@$(PROTOC)/bin/python -m grpc_tools.protoc -I $(PROTO) --python_out=src --pyi_out=src \
-	    $(PROTO)/woodpecker/streaming/v1/*.proto
+$(PROTOC):
+	@micromamba create -y -q -p $(CURDIR)/.cache/protoc -c conda-forge libprotobuf=5.29.3 >/dev/null
+
+proto: $(PROTOC)
+	@$(PROTOC) -I $(PROTO) --python_out=src --pyi_out=src $(PROTO)/woodpecker/streaming/v1/*.proto
 
 format: $(DEV)
 	@$(BIN)/ruff check --fix .
