@@ -169,7 +169,7 @@ class Unavailable(WoodpeckerError):
 class Unconfirmed(OutcomeUnknown, Unavailable):
     """Internal: an outage has interrupted a change that may take effect, and is safe to repeat.
 
-    Programs catch it by either base, because releases up to 0.3.0 raised ``Unavailable`` for it.
+    It is also ``Unavailable``, so that whoever retries that error retries this one too.
     """
 
 

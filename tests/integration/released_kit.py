@@ -15,11 +15,7 @@ import pytest
 from tests.processes import clean_env
 
 ROOT = Path(__file__).resolve().parents[2]
-# Tests of mixed versions need a peer that differs from this tree. Replace it with the newest release
-# before the protocol next changes.
-PREVIOUS, PREVIOUS_VERSION = "a67b9443", "0.6.0"
-NEWEST = "5465d469"
-LEVELS = {PREVIOUS: 10, NEWEST: 11}
+PREVIOUS, PREVIOUS_VERSION = "5465d469", "0.7.0"
 
 
 def unpack(release, target, *folders):

@@ -72,7 +72,7 @@ class ProduceReady:
     rate_bytes_s: int = 0  # 0: no limit
     batch_max_bytes: int = 0
     message_max_bytes: int = 0
-    judges_conditions: bool = False  # it knows ``ConditionalBatch``, unlike older versions
+    judges_conditions: bool = False  # always set, because clients of 0.7.0 demand it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -247,10 +247,9 @@ class ConsumeHello:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumeReady:
-    """Node, first. ``checks_origins``: it heeds ``Start.origin``, unlike older versions."""
+    """Node, first."""
 
     term: int
-    checks_origins: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -303,8 +302,8 @@ class Started:
     """Node: delivery begins at ``position``; ``tail``: where the channel's tail was.
 
     ``may_have_gap``: the start was a tick, and messages from that tick on may have been removed.
-    ``marks_ends``: the consumer ``joins``, and this node sets ``Data.more``, unlike older versions.
-    ``created_tick``: that of the partition. It is 0 from older versions.
+    ``marks_ends``: the consumer ``joins``, so the node sets ``Data.more``. Clients of 0.7.0 demand it.
+    ``created_tick``: that of the partition.
     ``cuts``: where added partitions have cut it. They replace those that were told before.
     """
 
@@ -438,7 +437,7 @@ class PchannelStatus:
     slowed_count: int = 0  # the number of all of them
     slowed_bytes_s: int = 0  # the rate that each of them gets
     slowed_by_disk: bool = False  # they wait for free space instead
-    disk: DiskStatus | None = None  # None in a bucket, and from older versions
+    disk: DiskStatus | None = None  # None in a bucket
     holders: Sequence[RetentionHolder] = ()  # the few that hold back the most
     unadopted: int = 0  # the subscriptions that still hold messages for replicas of 0.6.0
     with_dead_letters: Sequence[str] = ()  # a partition of each of the first few such channels
@@ -456,13 +455,13 @@ class NodeStatus:
     memory_bytes: int = 0
     quotas: Sequence[QuotaUsage] = ()
     bill: Bill | None = None  # None where requests are free
-    pacing: Pacing | None = None  # None from older versions
-    traffic: Sequence[LogTraffic] = ()  # of each log that is not idle; none from older versions
+    pacing: Pacing | None = None
+    traffic: Sequence[LogTraffic] = ()  # of each log that is not idle
     held_producers: Sequence[HeldProducer] = ()
-    health: HealthReport | None = None  # None from older versions and from a single server
+    health: HealthReport | None = None  # None from a single server
     is_stopping: bool = False  # it accepts no more pchannels
-    memory: MemoryReport | None = None  # None from older versions
-    counts_requests: bool = False  # whether ``traffic`` has them, unlike that of older versions
+    memory: MemoryReport | None = None
+
     overload: Overload | None = None
     has_many_new_clients: bool = False
 
@@ -479,7 +478,7 @@ class WatchStatus:
     agreed_us: int = 0
     bill: Bill | None = None  # of all other nodes together
     spacing: Spacing | None = None  # None leaves the last orders in force
-    health: HealthOrders | None = None  # None from older versions
+    health: HealthOrders | None = None
 
 
 # -------------------------------------------------------- AssignmentService.Discover, a stream

@@ -4,9 +4,8 @@ import json
 from dataclasses import replace
 
 from tests.faults.surroundings import UNHURRIED, begin_with, unnamed, upgrade
-from tests.integration.released_kit import LEVELS, PREVIOUS
 from tests.kit.rig.cluster import Cluster
-from tests.kit.rig.command import flag, scenario
+from tests.kit.rig.command import scenario
 from tests.kit.rig.plan import HEAVY
 from tests.kit.rig.run import TIED
 from tests.processes import COMMAND
@@ -18,9 +17,9 @@ from woodpecker.testing.servers.process import ServerProcess, free_port
 PLAN = {"reopen_s": 0, "rate": 3.0, "pace_s": 1.0}
 
 
-def released_cluster(run, release=PREVIOUS):
+def released_cluster(run):
     """Return three members that are yet to start."""
-    begin_with(run, release)
+    begin_with(run)
     store, metadata = f"file://{run.directory}/store", f"file://{run.directory}/metadata"
     settings = None if run.is_heavy else UNHURRIED
     cluster = Cluster(run, store, metadata=metadata, settings=settings)
@@ -40,24 +39,22 @@ async def ask(cluster, *words):
     return json.JSONDecoder().raw_decode(await cluster.command("--output", "json", *words))[0]
 
 
-@scenario(flag("--release", PREVIOUS, "the release to begin with", choices=LEVELS))
-async def rolling_upgrade(run, release):
+@scenario()
+async def rolling_upgrade(run):
     """Upgrade every member and the store, and take backups on the way."""
     from tests.faults.upgrades.backups import Backup
 
-    cluster = released_cluster(run, release)
+    cluster = released_cluster(run)
     first, *others = map(unnamed, cluster.members)
     load = await (await cluster.start()).load(**PLAN | (HEAVY if run.is_heavy else {}))
     await roll(run, [first])
     mixed = Backup(run, cluster, load, "mixed-backup")
     await mixed.take_amid_writes()
-    if LEVELS[release] < LEVEL:
-        assert "upgrade them first" in await cluster.command("cluster", "upgrade", code=3)
+    assert "upgrade them first" in await cluster.command("cluster", "upgrade", code=3)
     await roll(run, others)
-    if LEVELS[release] < LEVEL:
-        standby = await start_released_standby(run, cluster)
-        assert "coordinator on standby" in await cluster.command("cluster", "upgrade", code=3)
-        await standby.kill()
+    standby = await start_released_standby(run, cluster)
+    assert "coordinator on standby" in await cluster.command("cluster", "upgrade", code=3)
+    await standby.kill()
     assert await cluster.command("cluster", "upgrade") == f"the store is at feature level {LEVEL}\n"
     await load.progress()
     upgraded = Backup(run, cluster, load, "upgraded-backup")
@@ -81,37 +78,3 @@ async def start_released_standby(run, cluster):
     standby.spawn()
     await standby.wait_ready(run.patience_s)
     return standby
-
-
-@scenario(has_cluster=False)
-async def upgrade_with_users(run):
-    """Upgrade members that have users and journals, but no secret file, as the guide says."""
-    cluster = await released_cluster(run).start(mode="quorum")
-    await cluster.command("channel", "create", "orders", "--partitions", 6)
-    await cluster.command("user", "add", "shop")
-    journals = "wp://" + ",".join(
-        f"{one.host.address}:{one.journal_port}" for one in cluster.members
-    )
-    sent = []
-
-    async def send():
-        # So many keys reach the logs of all members.
-        for key in range(6):
-            sent.append(f"order-{len(sent)}")
-            await cluster.command("produce", "orders", "--key", key, "-m", sent[-1])
-
-    async def refuses_strangers():
-        return "shared secret" in await cluster.command("log", "list", store=journals, code=None)
-
-    for member in cluster.members:
-        member.argv.append("--allow-anonymous")
-        await roll(run, [member])
-        await send()
-    await cluster.command("cluster", "upgrade")
-    await run.until(refuses_strangers, "the journals demand the secret")
-    for member in cluster.members:
-        member.argv.remove("--allow-anonymous")
-        await member.restart()
-    await send()
-    assert sorted((await cluster.command("consume", "orders")).split()) == sorted(sent)
-    assert "quorum" in await cluster.command("segment", "list", "stream.p0")

@@ -1,7 +1,7 @@
 """Upgrades a cluster under Python clients of both versions, and then follows it with a replica.
 
 Both versions write and read one shared channel, which gets the barriers. A replica of the release
-saves and trims another one, until the service adopts its snapshots. A new one then does the same.
+saves and trims another one, also after the level has risen. A new one then takes over.
 """
 
 import asyncio
@@ -101,11 +101,11 @@ class Programs:
 class OldReplica:
     """Runs ``tally_program`` in the release."""
 
-    def __init__(self, run, plan, cluster):
+    def __init__(self, run, plan):
         self._run, self._history = run, History(run.directory / "tally-history")
         run.stack.callback(self._history.close)
         argv = [sys.executable, tally_program.__file__, msgspec.json.encode(plan).decode()]
-        argv += [str(self._history.path), cluster.store, cluster.metadata]
+        argv.append(str(self._history.path))
         where = {"data_dir": run.directory / "old-replica", "host": TIED}
         self._process = ServerProcess(as_released(argv), ready_url="", **where)
         run.stack.push_async_callback(self._process.kill)
@@ -122,22 +122,21 @@ class OldReplica:
         due = len(self._history.values("written")) + 4
         await self._until(lambda: len(self._history.values("written")) >= due, "it saves")
 
-    async def check_adoption(self, client):
-        """The old node is shut out, and a new one gets the whole state without the old log's name."""
-        await self._until(lambda: self._history.values("cannot start"), "its list is fenced")
-        for text in self._history.values("refused") | self._history.values("cannot start"):
-            self._run.check("newer version" in text, f"the old replica is told why: {text}")
+    async def hand_over(self, client):
+        """The old node ends, and a new one gets its whole state."""
+        await self.progress()
+        os.kill(self._process.pid, signal.SIGUSR1)
+        await self._until(lambda: self._history.values("ended"), "it ends")
         tally, numbers = await client.open_channel(tally_program.TALLY), []
         async with tally_program.follow(tally, numbers):
             is_whole = sorted(numbers) == sorted(self._history.values("written"))
             self._run.check(is_whole, "a new node has the old replica's whole state", "loss")
         left = [one async for one in tally.consume(end="tail")]
         self._run.check(len(left) < len(numbers), "that state has come from a snapshot")
-        self._run.check(not await tally.subscriptions(), "a hold has replaced the subscription")
         await self._check_saving(tally, sorted(numbers))
 
     async def _check_saving(self, tally, expected):
-        """The new version replaces the adopted snapshots with its own, and trims behind them."""
+        """The new version replaces the old snapshots with its own, and trims behind them."""
         async with tally_program.follow(tally, []) as replica, tally.producer() as producer:
             for _ in range(2):
                 expected.append(number := len(expected))
@@ -198,7 +197,7 @@ async def upgrade_with_clients(run):
     cluster, login = await start_with_a_user(run)
     load = await Load(run, cluster.brokers, cluster.addresses, **PLAN | login).start()
     programs, partitions = Programs(run, load.plan), load.plan.partitions
-    old_replica = OldReplica(run, load.plan, cluster)
+    old_replica = OldReplica(run, load.plan)
     await programs.progress()
     await old_replica.progress()
     for member in cluster.members:
@@ -214,7 +213,7 @@ async def upgrade_with_clients(run):
         wp.connect(cluster.store, metadata=cluster.metadata, background=False) as store,
         load.connect() as client,
     ):
-        await old_replica.check_adoption(client)
+        await old_replica.hand_over(client)
         rows, snapshots = await client.open_channel(ROWS), await store.create_log("rows-state")
 
         async def send_barrier(name):

@@ -2,13 +2,11 @@
 
 import pytest
 from tests.faults.kit import play
-from tests.integration.released_kit import NEWEST
 from tests.tiers import in_ci
 
 pytestmark = pytest.mark.timeout(900)
 
-LINES = ["rolling-upgrade", "upgrade-with-users", "upgrade-with-clients"]
-LINES += [f"rolling-upgrade --release {NEWEST}"]
+LINES = ["rolling-upgrade", "upgrade-with-clients"]
 
 
 @pytest.mark.parametrize("line", in_ci(LINES[:1], LINES))

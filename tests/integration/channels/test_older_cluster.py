@@ -1,4 +1,4 @@
-"""This version takes over from a cluster of release 0.5.0, but only once that has ended [C1100]."""
+"""This version takes over from a cluster of release 0.6.0, but only once that has ended [C1100]."""
 
 import asyncio
 import json
@@ -16,7 +16,7 @@ from tests.processes import COMMAND, clean_env
 from woodpecker.streaming.core.features import LEVEL, OLDEST_SERVED
 from woodpecker.testing.servers.process import free_port, wait_until_stopped
 
-RELEASE, RELEASE_LEVEL = "b1a14c03", 9
+RELEASE, RELEASE_LEVEL = "a67b9443", 10
 OLD = [f"old-{number}" for number in range(12)]
 
 

@@ -226,7 +226,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
     frames.Close(),
 )
 CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
-    frames.ConsumeReady(term=3, checks_origins=True),
+    frames.ConsumeReady(term=3),
     frames.Started(consumer=1, position=PLACE, tail=BARE),
     frames.Started(
         consumer=1, position=PLACE, tail=BARE, may_have_gap=True, marks_ends=True, created_tick=4
@@ -318,7 +318,6 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
                 coordination_us=200,
             )
         ],
-        counts_requests=True,
         has_many_new_clients=True,
         overload=OVERLOAD,
     ),

@@ -532,4 +532,4 @@ def test_upgrade_waits_for_journals_that_would_be_misjudged(cli: Cli) -> None:
     asyncio.run(register(0))
     assert "disk-1" in cli.fails(3, "cluster", "upgrade")
     asyncio.run(register(1_500))
-    assert b"feature level 11" in cli.ok("cluster", "upgrade")
+    assert b"feature level 12" in cli.ok("cluster", "upgrade")

@@ -15,11 +15,9 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.log.rpc.tcp import TcpTransport
 from woodpecker.server.roles import journal_guard
 from woodpecker.server.roles.logstore import Service
-from woodpecker.streaming.codec.records import ACCESS, FEATURES
+from woodpecker.streaming.codec.records import ACCESS
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules
-from woodpecker.streaming.core.features import GUARDED_JOURNALS
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.store import StreamRecords
 
 PATIENCE_S = 30
@@ -115,13 +113,7 @@ async def test_the_journal_of_a_member_with_an_issuer_is_closed(stack, store, tm
     assert (await admits(node), await admits(node, await secret_of(store))) == (False, True)
 
 
-async def test_during_an_upgrade_only_the_flag_keeps_a_journal_open(stack, store, tmp_path):
-    await put(store, FEATURES, Features(level=GUARDED_JOURNALS - 1))
+async def test_the_flag_does_not_open_the_journal_of_a_service_with_users(stack, store, tmp_path):
     await access_of(store).add_key("shop", with_key=True)
     flagged = await start(stack, tmp_path, allows_anonymous=True)
-    assert (await admits(flagged), await admits(await start(stack, tmp_path, "n2"))) == (
-        True,
-        False,
-    )
-    await put(store, FEATURES, Features(level=GUARDED_JOURNALS))
-    await until_refused(flagged)
+    assert not await admits(flagged)

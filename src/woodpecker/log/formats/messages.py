@@ -56,7 +56,6 @@ class Welcome(Message, frozen=True, tag="welcome"):
     zone: str = ""
     proof: bytes = b""  # HMAC-SHA256(secret, "node" + nonce of the client + nonce of the node)
     max_payload_bytes: int = 0
-    gives_proofs: bool = False  # always set, because clients of 0.6.0 ask for no proof otherwise
 
 
 # --- writers ---

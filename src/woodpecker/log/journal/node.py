@@ -209,7 +209,6 @@ class Node:
             metadata_url=settings.metadata_url,
             zone=settings.zone,
             max_payload_bytes=settings.max_block_bytes,
-            gives_proofs=True,
         )
 
     def allocate(self, size_bytes: int) -> memoryview | None:

@@ -5,16 +5,14 @@ its boot number durably, and then calls ``register`` and ``start``. The token in
 which process the record belongs to.
 
 If the store has leases (``presence.py``), a heartbeat reads the record and writes it only when
-there is news. If each write costs money, heartbeats slow down to one every ten seconds, as soon as
-all watchers understand that.
+there is news. If each write costs money, there is one heartbeat every ten seconds.
 
 A node whose record is missing or from an earlier run registers again, once the metadata has
 its store's marker. That follows a loss or a restore, after which the repair needs this node.
 """
 
 import logging
-import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -38,7 +36,6 @@ from woodpecker.log.rules.node_disk import SyncedRecord
 
 BEAT_MS = 1_500.0
 SLOW_BEAT_MS = 10_000.0
-ASK_SLOW_MS = 60_000.0
 
 
 class NodeSession(Heartbeat[NodeRecord]):
@@ -49,8 +46,6 @@ class NodeSession(Heartbeat[NodeRecord]):
         on_state: is called when an administrator changes the node's state, or a drain finishes.
         on_lost: is called once, with the reason, if the record is lost. The node must then stop.
         beat_ms: the average time between heartbeats.
-        may_slow: says whether all watchers understand slow heartbeats. It is asked once a minute
-            until it says yes.
     """
 
     LOG = logging.getLogger("woodpecker.logstore")
@@ -66,7 +61,6 @@ class NodeSession(Heartbeat[NodeRecord]):
         on_state: Callable[[NodeState], None],
         on_lost: Callable[[str], None],
         beat_ms: float = BEAT_MS,
-        may_slow: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         presence = Presence(store, keys.node_alive(node), PRESENCE_MS)
         super().__init__(runtime, presence, f"node {node}", on_lost)
@@ -78,8 +72,6 @@ class NodeSession(Heartbeat[NodeRecord]):
         self._report = report
         self._on_state = on_state
         self._beat_ms = beat_ms
-        self._may_slow = may_slow
-        self._ask_slow_ms = -math.inf
         self._token = runtime.token()
         self.progress: SyncedRecord = ("", 0)  # of the node's journal, as ``look`` has found it
 
@@ -150,7 +142,7 @@ class NodeSession(Heartbeat[NodeRecord]):
         """A living one shows itself within three beats."""
         until_ms = self._runtime.monotonic_ms() + 3 * max(BEAT_MS, seen.record.beat_ms)
         while self._runtime.monotonic_ms() < until_ms:
-            await self._runtime.sleep_ms(self._beat_ms / 4)
+            await self._runtime.sleep_ms(BEAT_MS / 4)
             now = await self._records.load(self._node)
             if now is None or not now.record.is_up:
                 return
@@ -159,7 +151,7 @@ class NodeSession(Heartbeat[NodeRecord]):
         while await self._records.is_present(seen.record):
             if self._runtime.monotonic_ms() > until_ms + PRESENCE_MS:
                 raise self._is_in_use(seen)
-            await self._runtime.sleep_ms(self._beat_ms / 4)
+            await self._runtime.sleep_ms(BEAT_MS / 4)
 
     def _is_in_use(self, seen: StoredNode) -> Conflict:
         return Conflict(
@@ -186,25 +178,13 @@ class NodeSession(Heartbeat[NodeRecord]):
         return self.record.beat_ms
 
     async def _beat(self) -> str | None:
-        await self._adjust_interval()
         is_present = await self._presence.show(encode_node(self.record))
 
         def renewed(record: NodeRecord) -> NodeRecord | None:
-            mine = replace(record, beat_ms=int(self._beat_ms))
-            full = beaten(mine, self._report(), now_ms=self._runtime.now_us() // 1000)
+            full = beaten(record, self._report(), now_ms=self._runtime.now_us() // 1000)
             return None if is_present and not is_news(record, full) else full
 
         return await self._write(renewed, reload=self._is_unsure or is_present)
-
-    async def _adjust_interval(self) -> None:
-        """Slow down if that is allowed now. The next record tells the watchers the new interval."""
-        now_ms = self._runtime.monotonic_ms()
-        if self._may_slow is None or now_ms < self._ask_slow_ms + ASK_SLOW_MS:
-            return
-        self._ask_slow_ms = now_ms
-        if await self._may_slow():
-            self._may_slow = None
-            self._beat_ms = SLOW_BEAT_MS
 
     async def _reload(self) -> str | None:
         seen = await self._records.load(self._node)

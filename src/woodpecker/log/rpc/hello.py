@@ -92,7 +92,6 @@ def welcome(
         zone=who.zone,
         proof=_proof(secret, b"node", said.nonce, asked.nonce) if secret else b"",
         max_payload_bytes=max_payload_bytes,
-        gives_proofs=who.gives_proofs,
     )
 
 

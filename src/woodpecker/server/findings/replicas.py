@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.base.text import counted, first_few, one_line
-from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.errors import WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.server.findings.attention import NOTICE, PROBLEM, span_text
 from woodpecker.server.findings.need import Need
@@ -29,8 +29,6 @@ async def find_replica_needs(env: Environment, store: Client | None = None) -> l
     try:
         replicas = await describe_replicas(env)
         return [*(await _deleted_logs(store, replicas) if store else ()), *replica_needs(replicas)]
-    except InvalidRequest:
-        return []  # a coordinator of 0.6.0 knows no replicas
     except WoodpeckerError as error:
         text = one_line(f"The replicas could not be checked: {error}.")
         return [Need(level=NOTICE, text=text, command=LIST)]

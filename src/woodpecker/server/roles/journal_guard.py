@@ -11,11 +11,10 @@ from woodpecker.app.store.marker import store_id_in
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.log.rpc.tcp_server import TcpServer
-from woodpecker.streaming.codec.records import ACCESS, FEATURES
+from woodpecker.streaming.codec.records import ACCESS
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.journals import demands_secret
 from woodpecker.streaming.core.backup.notes import Logins, logins_of
-from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.metadata.access import FOLLOW_MS
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
@@ -47,7 +46,6 @@ class JournalGuard:
         self._allows_anonymous = allows_anonymous
         self._needs_logins = needs_logins
         self._seen: Seen[Rules] | None = None
-        self._level = 0
 
     async def run(self) -> None:
         """Follow the rules until cancelled. While they cannot be read, the last ones apply."""
@@ -69,14 +67,10 @@ class JournalGuard:
         # A service never opens again, so rules that say otherwise come from lost or old metadata.
         self._needs_logins |= logins_of(rules) is Logins.DEMANDED
         needs_logins = self._needs_logins or not rules.is_open
-        if needs_logins and self._allows_anonymous and self._level < LEVEL:
-            found = (await self._records.load(FEATURES)).record
-            self._level = LEVEL if found is None else found.level
         if not demands_secret(
             is_exposed=self._is_exposed,
             needs_logins=needs_logins,
             allows_anonymous=self._allows_anonymous,
-            level=self._level,
         ):
             self._server.demand(())
             return

@@ -36,8 +36,7 @@ from woodpecker.log.journal.metrics import StatusCollector
 from woodpecker.log.journal.node import Node
 from woodpecker.log.journal.replay import disk_boot
 from woodpecker.log.journal.settings import NodeSettings
-from woodpecker.log.metadata.base import MetadataStore
-from woodpecker.log.metadata.node_session import NodeSession
+from woodpecker.log.metadata.node_session import BEAT_MS, SLOW_BEAT_MS, NodeSession
 from woodpecker.log.rpc.settings import WireSettings
 from woodpecker.log.rpc.tcp import bind
 from woodpecker.log.rpc.tcp_server import TcpServer
@@ -50,8 +49,6 @@ from woodpecker.server.page_names import WrongLogin, credential_in
 from woodpecker.server.process import Process, ProcessBase, has_http_tls
 from woodpecker.server.roles.journal_guard import JournalGuard
 from woodpecker.server.roles.journal_owner import check_owner, record_owner
-from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.metadata.store import StreamRecords
 
 SAMPLE_MS = 1_000.0
 STALLED = "its disk hangs, or takes seconds for each write: repair or replace the disk"
@@ -160,14 +157,6 @@ def _node_settings(values: Mapping[str, Any]) -> NodeSettings:
     )
 
 
-async def knows_slow_beats(store: MetadataStore, runtime: Runtime) -> bool:
-    """Return whether everybody on this store accepts a heartbeat interval of ten seconds.
-
-    The first release, which recorded no feature level, would consider such a node dead.
-    """
-    return (await StreamRecords(store, runtime).load(FEATURES)).record is not None
-
-
 class LogStoreRole:
     """The ``Role`` that runs a LogStore node.
 
@@ -273,9 +262,7 @@ class LogStoreRole:
             report=report,
             on_state=on_state,
             on_lost=on_lost,
-            may_slow=(lambda: knows_slow_beats(env.catalog.store, process.runtime))
-            if is_billed(env.catalog.store.url)
-            else None,
+            beat_ms=SLOW_BEAT_MS if is_billed(env.catalog.store.url) else BEAT_MS,
         )
 
     async def _open_node(

@@ -225,14 +225,10 @@ class Message:
         seqs again. A message that is sent twice is two messages, and a mirror's copy is another one.
 
         Raises:
-            InvalidRequest: The message was not received from a channel, is ephemeral, or came from
-                a queue whose leader runs version 0.6.0.
+            InvalidRequest: The message was not received from a channel, or is ephemeral.
         """
         if (found := id_of(self)) is None:
-            raise InvalidRequest(
-                f"{self!r} has no id: it was not received, is ephemeral, or came from a member "
-                "that needs an upgrade"
-            )
+            raise InvalidRequest(f"{self!r} has no id: it was not received, or is ephemeral")
         return found
 
     @property

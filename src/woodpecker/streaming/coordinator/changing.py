@@ -38,11 +38,9 @@ from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_c
 from woodpecker.streaming.core.channels.modes import check_same_mode
 from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
-from woodpecker.streaming.core.features import GROWTH_CUTS
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, ScopeSubscription
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 
@@ -54,10 +52,6 @@ _ONLY_COMPACTED = (
     "topic %r has cleanup.policy=compact, so its retention.ms no longer deletes anything; "
     "set cleanup.policy=compact,delete if its messages should expire"
 )
-
-
-def _has_cuts(level: int) -> bool:
-    return level >= GROWTH_CUTS
 
 
 class Changes:
@@ -112,11 +106,6 @@ class Changes:
                 raise
             finally:
                 self._unsettled.discard(request.name)
-
-    def will_cut(self, names: Iterable[str], level: int) -> bool:
-        """Whether each growth of these channels that is not published yet will cut them [C881]."""
-        # A running change may have read a lower level.
-        return _has_cuts(level) and not any(name in self._turns for name in names)
 
     async def scope(self, request: ScopeSubscription) -> VchannelRecord:
         """Note which partitions a subscription is for, between two changes of its channel [C152].
@@ -387,10 +376,9 @@ class Changes:
 
         parts = await self._in_order(record, count)
         await self._align(parts)
-        if _has_cuts(await find_level(self._records)):
-            self._unsettled.add(record.name)
-            await self._catalog.change(record.name, decide)
-            await cut_all(self._owners, parts)
+        self._unsettled.add(record.name)
+        await self._catalog.change(record.name, decide)
+        await cut_all(self._owners, parts)
 
     async def _align(self, parts: list[VchannelRecord], logs: Iterable[str] = ()) -> None:
         await align_ticks(self._owners, [*map(self._owners.holder, parts), *logs])

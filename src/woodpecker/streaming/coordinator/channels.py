@@ -161,19 +161,13 @@ class ChannelManager:
 
     # --- finding ---
 
-    async def locate(self, request: Locate, level: int = 0) -> Channels:
-        """Return those of the named channels that exist. Raises: Unavailable.
-
-        Args:
-            level: a feature level that the store is known to have reached.
-        """
-        # This comes first, so that the records have every growth that went without cuts.
-        announces = self._changes.will_cut(request.names, level)
+    async def locate(self, request: Locate) -> Channels:
+        """Return those of the named channels that exist. Raises: Unavailable."""
         found = await self.catalog.find(request.names)
         if not request.cached:
             await together(self._await_cover, [record for record in found if needs_cover(record)])
         channels = [self._described(record) for record in found]
-        return Channels(channels=channels, announces_growth=announces)
+        return Channels(channels=channels, announces_growth=True)
 
     async def _await_cover(self, record: VchannelRecord) -> None:
         """Complete the subscriptions of an earlier version's channel before a client uses them.

@@ -84,8 +84,7 @@ class Cuts:
             await self._reply(seen, made)
             await self._return_earlier_values(made)
         except Refused as error:
-            is_old = error.refusal.kind is ErrorCode.INVALID
-            await self._reply(seen, replace(failed, problem=str(error), needs_upgrade=is_old))
+            await self._reply(seen, replace(failed, problem=str(error)))
         finally:
             self._records.earlier = None
 

@@ -99,7 +99,7 @@ class CoordinatorTerm:
         )
         catalog = self.channels.catalog
         self.replicas = Replicas(
-            context, catalog, owners, Holds(catalog, owners), self._level, self.membership.quotas
+            context, catalog, owners, Holds(catalog, owners), self.membership.quotas
         )
         self.broadcasts = BroadcastManager(context, owners)
         self._cuts = Cuts(context, owners, self.assigner.records, self.membership.is_writing)
@@ -124,7 +124,7 @@ class CoordinatorTerm:
             self.examiner,
         )
         return {
-            requests.Locate: lambda request: self.channels.locate(request, self.balancer.level),
+            requests.Locate: self.channels.locate,
             requests.ListChannels: self.channels.list,
             requests.SyncCatalog: self._sync_catalog,
             requests.CreateChannel: self.channels.create,

@@ -46,20 +46,9 @@ SUBSCRIPTIONS_IN_LOG = BOUNDED_DELETIONS = CATALOG_SNAPSHOT = 5
 REVERTS = COPIES_BY_PARTITION = 6
 AUTOSCALING = 8
 SESSION_SWEEPS = 9
+CONDITIONS = 11
 
 # These features wait for their level, because members of the release before may still run [C49].
-# Those cannot present the secret in the store to a journal [C1001].
-GUARDED_JOURNALS = 11
-# An older leader would take keys that were divided by an outdated number [C961].
-GROWTH_CUTS = 11
-# An older leader would count the id of a dead letter towards the limits for properties.
-IDS_IN_LETTERS = 11
-# An older member would take access away without noting that [C1012].
-ACCESS_NOTES = 11
-# An older leader could not read verdicts, and would not note where each partition was last written.
-CONDITIONS = 11
-# An older leader would not know a replica's hold, nor an older coordinator its snapshots.
-REPLICAS = 11
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

@@ -20,8 +20,6 @@ from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.backup import notes
 from woodpecker.streaming.core.backup.notes import AccessNote, Logins, SettingsNote
-from woodpecker.streaming.core.features import ACCESS_NOTES
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.stamps import (
     LIST_MS,
@@ -132,10 +130,9 @@ class ServiceNotes:
         """Write a new note of what the stored rules allow [C1012]. Raises: StaleMetadata."""
         await self.stamps.require_current()
         keys = notes.access_in(self.stamps.keys)
-        if await find_level(self._records) >= ACCESS_NOTES:
-            rules = (await self._records.load(codec.ACCESS)).record or Rules()
-            await self.stamps.require_current()
-            await self._replace_access(keys, notes.access_of(rules))
+        rules = (await self._records.load(codec.ACCESS)).record or Rules()
+        await self.stamps.require_current()
+        await self._replace_access(keys, notes.access_of(rules))
 
     async def amend_access(self, before: Rules, after: Rules) -> None:
         """Note a change of old metadata, so that the repair does not undo it."""
@@ -211,7 +208,7 @@ class ServiceNotes:
         wanted = notes.access_of((await self._records.load(codec.ACCESS)).record or Rules())
         found = await self._read_access(keys)
         outdated = [key for key, note in found.items() if note != wanted]
-        if (keys and not outdated) or await find_level(self._records) < ACCESS_NOTES:
+        if keys and not outdated:
             return False
         await self.stamps.require_current()
         if len(outdated) == len(keys):

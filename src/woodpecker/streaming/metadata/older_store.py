@@ -67,7 +67,7 @@ async def raise_older_store(client: Client, stamps: Stamps, settings: StreamSett
     is_current = await _convert_logs(client, stamps)
     await write_level(records, OLDEST_SERVED)
     _log.warning(
-        "%s is now at feature level %d, so releases before 0.6.0 can no longer serve it",
+        "%s is now at feature level %d, so releases before 0.7.0 can no longer serve it",
         records.store.url,
         OLDEST_SERVED,
     )
@@ -177,7 +177,7 @@ async def _mark_stopped(
 
 def _still_running(process: _OlderProcess) -> InvalidRequest:
     return InvalidRequest(
-        f"{process.title} at {process.record.address} runs a release before 0.6.0, which cannot "
+        f"{process.title} at {process.record.address} runs a release before 0.7.0, which cannot "
         "work beside this version: stop all members, back up the store with the old version, and "
         "then start this one (`woodpecker docs upgrading`)"
     )

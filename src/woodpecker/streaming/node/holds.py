@@ -8,7 +8,6 @@ from functools import partial
 from woodpecker.log.rules.channel_snapshots import logs_in
 from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.core.archive.expiry import queued_from
-from woodpecker.streaming.core.features import REPLICAS
 from woodpecker.streaming.core.read.start import channel_in, lacks_tombstone
 from woodpecker.streaming.core.refusals import CUT_OFF, FOREIGN, ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.holds import ChangeHold
@@ -50,7 +49,6 @@ async def list_holds(leader: PchannelLeader, request: ListHolds) -> HoldList:
 async def set_hold(leader: PchannelLeader, request: SetHold) -> Done:
     """Create, move or delete a hold, unless it has changed since the caller looked [C1141]."""
     check_name(request.replica, "replica")
-    await leader.require_level(REPLICAS, "a replica with snapshots")
     await channel_of(leader, request.vcid)
     fold, vcid, position = leader.sequencer.fold, request.vcid, request.position
     if request.trim and (refusal := trim_refusal(fold, vcid)):
@@ -151,12 +149,6 @@ async def _verdict(leader: PchannelLeader, vcid: int, state: StatePosition) -> P
     return PositionVerdict(fit=Fit.CONTINUES)
 
 
-async def protects_old_subscriptions(leader: PchannelLeader) -> bool:
-    """Whether the subscriptions of 0.6.0's replicas only wait for their adoption [C1151]."""
-    return await leader.has_level(REPLICAS)
-
-
-async def count_unadopted(leader: PchannelLeader) -> int:
-    """Return how many such subscriptions the coordinator could replace with holds now."""
-    count = sum(bool(logs_in(name)) for _, name in leader.sequencer.fold.subscriptions)
-    return count if count and await protects_old_subscriptions(leader) else 0
+def count_unadopted(leader: PchannelLeader) -> int:
+    """Return how many subscriptions of 0.6.0's replicas still wait for their adoption [C1151]."""
+    return sum(bool(logs_in(name)) for _, name in leader.sequencer.fold.subscriptions)

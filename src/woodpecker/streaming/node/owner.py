@@ -269,8 +269,7 @@ class PchannelOwner:
         if self.leader is None or self._upkeep is None:
             return None
         traffic = self.leader.counts.last_second
-        # Without even an empty report, a coordinator of 0.6.0 takes the records of groups for messages.
-        return traffic if not traffic.is_idle or self._upkeep.bytes_s else None
+        return None if traffic.is_idle else traffic
 
     async def close(self) -> None:
         """Stop at once, in any state. Acknowledged data is safe.

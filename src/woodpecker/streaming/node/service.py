@@ -45,7 +45,6 @@ from woodpecker.streaming.node.forwarding.readers import ForwardingConsume, Forw
 from woodpecker.streaming.node.holds import (
     check_positions,
     list_holds,
-    protects_old_subscriptions,
     set_hold,
 )
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
@@ -552,7 +551,6 @@ class StreamingNode:
         if (
             isinstance(request, requests.CommitCursor | requests.DeleteCursor)
             and logs_in(request.cursor)
-            and await protects_old_subscriptions(leader)
             and (
                 denial := channel_authorizer.problem(
                     Action.TRIM, leader.sequencer.fold, request.vcid

@@ -112,7 +112,6 @@ class Statuses:
             bill=self._billing.own,
             pacing=self._billing.pacing,
             traffic=self._clients.traffic(),
-            counts_requests=True,
             has_many_new_clients=self._clients.load.has_many_new_clients,
             overload=self._recent_overload(),
             held_producers=self.held_producers,

@@ -19,7 +19,6 @@ from woodpecker.streaming.core.batch_meta import (
     Keep,
     Trim,
 )
-from woodpecker.streaming.core.features import GROWTH_CUTS
 from woodpecker.streaming.core.groups.share import SetShareSettings, ShareGroup, room_problem
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import TxnOutcome
@@ -161,8 +160,6 @@ async def append_control(
     if request.kind == ALIGN_TICKS:
         tick = leader.sequencer.align_clock(request.tick)
         return requests.ControlWritten(position=Position(-1, tick=tick))
-    if request.kind == "vc-grow":
-        await leader.require_level(GROWTH_CUTS, "a cut for added partitions")
     leader.check_serving()
     if request.kind == "broadcasts":
         return await _append_broadcasts(leader, request)

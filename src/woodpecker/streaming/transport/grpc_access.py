@@ -14,7 +14,6 @@ HEADER = "authorization"
 INNER = "wp-inner"  # the caller is a member, which has already authorized its own client
 FOR = "wp-for"  # the caller whose request a member forwards
 SESSION = "wp-session"  # names the streams that the token of this call renews
-SPEAKS = "wp-proofs"  # without it, a refused client of 0.6.0 would send the token instead
 
 _log = logging.getLogger("woodpecker.access")
 

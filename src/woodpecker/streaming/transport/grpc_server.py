@@ -35,7 +35,6 @@ from woodpecker.streaming.transport.grpc_access import (
     HEADER,
     INNER,
     SESSION,
-    SPEAKS,
     server_credentials,
 )
 from woodpecker.streaming.transport.grpc_frames import (
@@ -174,8 +173,7 @@ class GrpcServer:
             self._authorizer.note("connect", principal=Principal(host=host), refused=str(error))
             if error.refusal.kind is not ErrorCode.DENIED:
                 await _refuse(context, error)
-            code = grpc.StatusCode.UNAUTHENTICATED
-            await context.abort(code, str(error), ((SPEAKS, "1"),))
+            await context.abort(grpc.StatusCode.UNAUTHENTICATED, str(error))
         if principal.token is not None:
             self._sessions.renew(principal, _session_of(context))
         says_inner = any(name == INNER for name, _ in headers)

@@ -342,12 +342,10 @@ class ConsumeHello(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ..., splits: _Optional[int] = ..., instance: _Optional[str] = ...) -> None: ...
 
 class ConsumeReady(_message.Message):
-    __slots__ = ("term", "checks_origins")
+    __slots__ = ("term",)
     TERM_FIELD_NUMBER: _ClassVar[int]
-    CHECKS_ORIGINS_FIELD_NUMBER: _ClassVar[int]
     term: int
-    checks_origins: bool
-    def __init__(self, term: _Optional[int] = ..., checks_origins: bool = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ...) -> None: ...
 
 class Subscribe(_message.Message):
     __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls", "joins", "needs_tombstones_from", "takes_stored", "inspects")

@@ -103,7 +103,7 @@ class Use(_message.Message):
     def __init__(self, names: _Optional[str] = ..., writers: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_s: _Optional[int] = ..., consumers: _Optional[int] = ..., kept_bytes: _Optional[int] = ..., readers: _Optional[int] = ..., readers_waiting: _Optional[int] = ..., read_bytes_s: _Optional[int] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing", "traffic", "held_producers", "health", "is_stopping", "memory", "counts_requests", "overload", "has_many_new_clients")
+    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing", "traffic", "held_producers", "health", "is_stopping", "memory", "overload", "has_many_new_clients")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     IS_FULL_FIELD_NUMBER: _ClassVar[int]
@@ -118,7 +118,6 @@ class NodeStatus(_message.Message):
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     IS_STOPPING_FIELD_NUMBER: _ClassVar[int]
     MEMORY_FIELD_NUMBER: _ClassVar[int]
-    COUNTS_REQUESTS_FIELD_NUMBER: _ClassVar[int]
     OVERLOAD_FIELD_NUMBER: _ClassVar[int]
     HAS_MANY_NEW_CLIENTS_FIELD_NUMBER: _ClassVar[int]
     node: str
@@ -135,10 +134,9 @@ class NodeStatus(_message.Message):
     health: HealthReport
     is_stopping: bool
     memory: MemoryReport
-    counts_requests: bool
     overload: Overload
     has_many_new_clients: bool
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ..., traffic: _Optional[_Iterable[_Union[LogTraffic, _Mapping]]] = ..., held_producers: _Optional[_Iterable[_Union[HeldProducer, _Mapping]]] = ..., health: _Optional[_Union[HealthReport, _Mapping]] = ..., is_stopping: bool = ..., memory: _Optional[_Union[MemoryReport, _Mapping]] = ..., counts_requests: bool = ..., overload: _Optional[_Union[Overload, _Mapping]] = ..., has_many_new_clients: bool = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ..., traffic: _Optional[_Iterable[_Union[LogTraffic, _Mapping]]] = ..., held_producers: _Optional[_Iterable[_Union[HeldProducer, _Mapping]]] = ..., health: _Optional[_Union[HealthReport, _Mapping]] = ..., is_stopping: bool = ..., memory: _Optional[_Union[MemoryReport, _Mapping]] = ..., overload: _Optional[_Union[Overload, _Mapping]] = ..., has_many_new_clients: bool = ...) -> None: ...
 
 class Overload(_message.Message):
     __slots__ = ("wait_ms", "kind", "percent")

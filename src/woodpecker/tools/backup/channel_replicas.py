@@ -68,8 +68,8 @@ class RestoredReplicas:
         self._channels = Channels(partitions)
         self._losses = losses
 
-    async def load(self, now_ms: int, *, adopts: bool) -> None:
-        """Read the records and heads, and if it ``adopts`` also the lists of 0.6.0.
+    async def load(self, now_ms: int) -> None:
+        """Read the records and heads, and also the lists of 0.6.0.
 
         Raises: Corrupt: a trimmed channel lacks a record.
         """
@@ -84,7 +84,7 @@ class RestoredReplicas:
                 self._losses.note("the snapshots of its replicas are lost", [error])
             else:
                 self.found = [await with_heads(self._read, self._topic, x) for x in records]
-        for number, partition in enumerate(self._partitions if adopts else ()):
+        for number, partition in enumerate(self._partitions):
             fold = await self._backup.fold(self._backup.holder(partition))
             for _, subscription in fold.subscriptions.keys_of(partition.vcid):
                 if logs_in(subscription) and subscription not in self.replaced:

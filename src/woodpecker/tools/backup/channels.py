@@ -29,17 +29,14 @@ from woodpecker.streaming.core.channels import default_retention
 from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.topic_attributes import repaired
 from woodpecker.streaming.core.features import (
-    GROWTH_CUTS,
     OLDEST_SERVED,
-    REPLICAS,
-    needs_level,
 )
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.splits.layout import log_of
-from woodpecker.streaming.metadata.features import find_level, require_served_level
+from woodpecker.streaming.metadata.features import require_served_level
 from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.checkpoints import put_first_checkpoint
@@ -113,10 +110,7 @@ class ChannelRestore:
         """
         await require_served_level(self._records)
         await self._load_sources()
-        has_replicas = await find_level(self._records) >= REPLICAS
-        await self._replicas.load(self._env.runtime.now_us() // 1000, adopts=has_replicas)
-        if self._replicas.found and not has_replicas:
-            raise InvalidRequest(needs_level("restoring a channel that has replicas", REPLICAS))
+        await self._replicas.load(self._env.runtime.now_us() // 1000)
         topic = await self._topic(ages)
         if await self._is_there(topic, ages):
             return None
@@ -377,8 +371,6 @@ class ChannelRestore:
         )
         for index, partition in enumerate(self._partitions):
             by_log[self._backup.holder(partition)][partition.vcid] = first + index
-        if fold.growths and await find_level(self._records) < GROWTH_CUTS:
-            raise InvalidRequest(needs_level("restoring a channel that has grown", GROWTH_CUTS))
         for pchannel, new in by_log.items():
             source = await self._backup.fold(pchannel)
             sizes = {old: slice_bytes_of(fold, vcid, SETTINGS) for old, vcid in new.items()}

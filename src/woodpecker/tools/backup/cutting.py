@@ -172,8 +172,6 @@ class _Request:
             raise NoCut("another backup was running")
         if seen.record == asked:
             raise NoCut("the coordinator did not answer")
-        if seen.record.needs_upgrade:
-            raise NoCut("a member runs an older version", is_final=True)
         if seen.record.problem:
             raise NoCut(seen.record.problem)
         return seen.record

@@ -384,7 +384,6 @@ async def test_the_keeper_is_told_and_asked():
         get = GetObject(storage="", key="k", start=2, length=3)
         assert await send(lab.node, get) == (Object(size=10), b"234")
         assert (await ask(lab.node, GetObject(storage="", key="secret"))).code == "invalid_request"
-        assert lab.node.welcome().gives_proofs
         assert (await ask(lab.node, Prove())).proof == await keeper.prove()
 
 

@@ -1,13 +1,12 @@
 """Nodes on a metadata store in memory whose requests can fail, in virtual time."""
 
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from tests.kit.faulty import Faults, FaultyMetadata
 
 from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.log.metadata.node_records import NodeRecords
-from woodpecker.log.metadata.node_session import NodeSession
+from woodpecker.log.metadata.node_session import BEAT_MS, NodeSession
 from woodpecker.log.metadata.nodes import NodeDirectory
 from woodpecker.log.rules.membership import Load, NodeState
 from woodpecker.testing.virtual import VirtualRuntime
@@ -41,7 +40,7 @@ class Cell:
         self,
         node: str = "n1",
         faults: Faults | None = None,
-        may_slow: Callable[[], Awaitable[bool]] | None = None,
+        beat_ms: float = BEAT_MS,
     ) -> Process:
         """A process that has not registered yet."""
         process = Process()
@@ -52,7 +51,7 @@ class Cell:
             report=lambda: process.load,
             on_state=process.states.append,
             on_lost=process.lost.append,
-            may_slow=may_slow,
+            beat_ms=beat_ms,
         )
         self.processes.append(process)
         return process

@@ -11,7 +11,7 @@ from tests.unit.log.metadata.nodes_kit import Cell
 
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, OutcomeUnknown, Unavailable
 from woodpecker.log.formats import keys
-from woodpecker.log.metadata.node_session import BEAT_MS
+from woodpecker.log.metadata.node_session import BEAT_MS, SLOW_BEAT_MS
 from woodpecker.log.rules.membership import DEAD_AFTER_MS, Load, NodeRecord, NodeState
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -322,21 +322,11 @@ async def test_a_record_that_cannot_be_read_hides_no_other_node() -> None:
 
 
 @on_virtual_time
-async def test_beats_are_rare_once_all_understand_that_and_the_node_lives_for_everybody() -> None:
+async def test_a_node_with_rare_beats_lives_for_everybody() -> None:
     async with a_cell() as cell:
-        is_known = False
-
-        async def may_slow() -> bool:
-            return is_known
-
-        process = cell.process(may_slow=may_slow)
+        process = cell.process(beat_ms=SLOW_BEAT_MS)
         await process.session.register(boot=1, incarnation="i", address="h:1")
         process.session.start()
-        await cell.runtime.sleep_ms(100_000)
-        before = (await record_of(cell)).beat
-        assert before > 50
-        is_known = True
-        await cell.runtime.sleep_ms(100_000)
         slow = await record_of(cell)
         assert slow.beat_ms == 10_000
         directory = cell.directory()

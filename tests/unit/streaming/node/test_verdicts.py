@@ -4,14 +4,12 @@ import asyncio
 
 import pytest
 from msgspec import structs
-from tests.unit.streaming.node.kit import VCID, a_cluster, is_class, one_node, produce, until
+from tests.unit.streaming.node.kit import VCID, is_class, one_node, produce, until
 
 from woodpecker.streaming import frames
-from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.memory import Purpose, part_bytes
-from woodpecker.streaming.core.refusals import CONDITIONAL, ErrorCode
+from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.write.condition_columns import Conditions
-from woodpecker.streaming.metadata.features import write_level
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -124,26 +122,6 @@ async def test_the_largest_batch_of_conflicts_fits_its_column():
         producing = await produce(cluster, member)
         answer = await answer_to(producing, conditional(producing, [b"a"] * 1_024, 0, 1))
         assert (answer.count, len(answer.conflicts)) == (1, 1_023)
-
-
-@on_virtual_time
-async def test_conditions_wait_for_their_level_and_doubt_what_precedes_it():
-    async with a_cluster(level=LEVEL - 1) as cluster:
-        await cluster.assign(member := await cluster.node("n1"))
-        await cluster.create(member)
-        producing = await produce(cluster, member)
-        since = (await producing.put(b"first", keys=[b"a"])).seq
-        await producing.put(b"second", keys=[b"a"])
-        refusal = (
-            await answer_to(producing, batch := conditional(producing, [b"a"], since, 1))
-        ).refusal
-        assert refusal.reason == CONDITIONAL and "needs feature level 11" in refusal.message
-        await write_level(cluster.admin, LEVEL)
-        await asyncio.sleep(1.1)
-        answer = await answer_to(producing, batch)
-        assert answer.conflict_seqs == (-1,)
-        answer = await answer_to(producing, conditional(producing, [b"a"], answer.seq, 1))
-        assert type(answer) is frames.Ack
 
 
 @on_virtual_time

@@ -3,7 +3,6 @@
 import asyncio
 import threading
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -17,7 +16,6 @@ import woodpecker as wp
 from woodpecker.blocking import streaming as blocking_streaming
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.layout import Layout
-from woodpecker.streaming.client.read.consumer import Consumer
 from woodpecker.streaming.core.access.users import make_grant
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.write.admission import Refuse
@@ -138,18 +136,6 @@ async def test_a_position_of_another_channel_is_refused():
             with pytest.raises(wp.InvalidRequest, match="another"):
                 await first.wait_for(await send(db.rows.partition(1), "x"))
         await replica.catch_up()
-
-
-@on_virtual_time
-async def test_a_leader_that_does_not_mark_transactions_is_refused(monkeypatch):
-    started = Consumer.on_started
-    monkeypatch.setattr(
-        Consumer, "on_started", lambda self, frame: started(self, replace(frame, marks_ends=False))
-    )
-    async with database() as db:
-        with pytest.raises(wp.InvalidRequest, match=r"0\.5\.0 or older.*upgrade"):
-            await Rows().of(db.rows, db.saved)
-        assert await db.rows.subscriptions() == []
 
 
 @pytest.mark.parametrize("error", [KeyError("x"), wp.OutOfRange("mine"), wp.Unavailable("mine")])

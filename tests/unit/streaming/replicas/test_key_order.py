@@ -13,9 +13,7 @@ import woodpecker as wp
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.connection import calls
 from woodpecker.streaming.client.layout import Layout
-from woodpecker.streaming.coordinator import changing
 from woodpecker.streaming.core.channels.partitioning import partition_of
-from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import Locate
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
@@ -255,13 +253,3 @@ async def test_a_replica_asks_for_added_partitions_only_when_it_meets_their_cut(
         asked.clear()
         await replica.wait_for(await put(grown.partition(1), b"7", "3"))
         assert not asked
-
-
-@on_virtual_time
-async def test_a_replica_asks_before_each_list_while_a_growth_would_leave_no_cut(monkeypatch):
-    monkeypatch.setattr(changing, "GROWTH_CUTS", LEVEL + 1)
-    async with database(1) as db, db.rows.replica(Rows().apply) as replica:
-        asked = count_questions(monkeypatch)
-        for text in "ab":
-            await replica.wait_for(await put(db.rows, b"7", text))
-        assert len(asked) == 2

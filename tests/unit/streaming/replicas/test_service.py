@@ -11,17 +11,14 @@ from tests.unit.streaming.replicas.service_kit import TRIMS, full_name, on_clust
 from woodpecker.errors import InvalidRequest, NotFound, OutOfRange, Overloaded, Unavailable
 from woodpecker.log.formats import keys
 from woodpecker.log.upkeep.holds import holding
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.coordinator.replicas import service as handlers
 from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLog
 from woodpecker.streaming.coordinator.replicas.keeper import Keeper
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.replicas import garbage, names, nodes
 from woodpecker.streaming.core.replicas.records import KeepOptions, SnapshotObject
 from woodpecker.streaming.core.values import Position
-from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.requests import replicas
 from woodpecker.streaming.requests.replicas import BUSY, GRANTED, LATE, LISTED, NEWER
 from woodpecker.testing.sim.objects import SimObjectStore
@@ -618,18 +615,6 @@ async def test_reports_beyond_the_bound_are_not_shown_but_renew_their_leases(ser
         await service.node("shown").report()
     assert [node.name for node in (await service.described()).nodes] == ["node shown"]
     assert (await service.node("b").begin()).outcome == BUSY
-
-
-@on_cluster
-async def test_snapshots_wait_for_their_feature_level(service):
-    await service.cluster.records.change(FEATURES, lambda _: Features(level=10))
-    await service.replace_coordinator()
-    with pytest.raises(InvalidRequest, match="needs feature level 11"):
-        await service.node().register()
-    await service.node().report()
-    assert len((await service.described()).nodes) == 1
-    await raise_level(service.cluster.records)
-    await service.node().save()
 
 
 @on_cluster

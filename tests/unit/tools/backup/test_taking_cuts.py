@@ -202,7 +202,6 @@ ADDING = {"meanwhile": partial(add_pchannel, name="p2")}
         ({"made": {"state": CutState.WANTED, "epoch": 0, "ends": {}}}, "did not answer", False),
         ({"made": {"problem": "too slow"}}, "too slow", False),
         ({"done": {"problem": "too late"}}, "too late", False),
-        ({"made": {"problem": "too old", "needs_upgrade": True}}, "older version", True),
         (putting(codec.COORDINATOR, replace(COORDINATOR, epoch=5)), "has changed", False),
         (putting(codec.FEATURES, Features(level=LEVEL)), "were being changed", False),
         (putting(codec.LAYOUT, LayoutRecord()), "were being changed", False),

@@ -292,7 +292,6 @@ class Mirrors:
             reply = await ask_owner(self._env, request.pchannel, request, what, changes=True)
             self._homes = reply.homes
             if home == home_of(group, reply.homes):
-                # Earlier releases report only whether the group has moved.
                 own = (
                     offset.vcid
                     for offset in reply.offsets
@@ -302,7 +301,7 @@ class Mirrors:
                     name=group,
                     has_moved=reply.has_moved,
                     offsets={offset.vcid: offset.offset for offset in reply.offsets},
-                    is_followed=reply.is_followed or not reply.has_moved,
+                    is_followed=reply.is_followed,
                     own=frozenset(own),
                 )
 

@@ -39,7 +39,7 @@ _PLAIN: dict[ErrorCode, type[WoodpeckerError]] = {
 
 
 class ForeignPosition(OutOfRange, InvalidRequest):
-    """The position is another partition's. Older versions mostly raised ``OutOfRange`` for that."""
+    """The position is another partition's. The manual promises both bases for that."""
 
 
 class CutOffPosition(OutOfRange):

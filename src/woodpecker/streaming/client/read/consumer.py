@@ -160,13 +160,6 @@ class Consumer:
 
     def on_started(self, frame: Started) -> None:
         """Delivery begins."""
-        if not frame.marks_ends:
-            text = (
-                f"the leader of channel {self._asked.channel!r} runs version 0.5.0 or older, which "
-                "this client cannot read from: upgrade all members first"
-            )
-            self.end(InvalidRequest(text))
-            return
         if self.origin is not None and frame.created_tick:
             self.origin = replace(self.origin, created_tick=frame.created_tick)
         self.has_started, self.cuts = True, frame.cuts

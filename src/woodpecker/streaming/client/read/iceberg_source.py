@@ -185,7 +185,7 @@ class ChannelTopic:
                 if delivery.frame is not None:
                     gathered.add(delivery.frame, delivery.records)
                     reached = delivery.position
-                if _is_full(gathered, is_within_batch=deliveries.consumer.is_unpacking):
+                if _is_full(gathered):
                     # This also sends the credit, so the server reads on during the conversion.
                     await check(checked)
                     checked = reached
@@ -273,14 +273,9 @@ def _for_sink(error: WoodpeckerError) -> WoodpeckerError:
     )
 
 
-def _is_full(gathered: Gathered, *, is_within_batch: bool) -> bool:
-    """Return whether to hand over the rows, after which the sink may commit and stop.
-
-    If a read resumes within a Kafka batch, servers before 0.3.0 lose its empty keys and null header
-    values. So only a batch that exceeds a limit by itself is ever divided.
-    """
-    factor = 2 if is_within_batch else 1
-    return len(gathered) >= factor * BATCH_ROWS or gathered.size_bytes >= factor * BATCH_BYTES
+def _is_full(gathered: Gathered) -> bool:
+    """Return whether to hand over the rows, after which the sink may commit and stop."""
+    return len(gathered) >= BATCH_ROWS or gathered.size_bytes >= BATCH_BYTES
 
 
 def _partition_position(info: ChannelInfo, at: Position) -> PartitionPosition:

@@ -2,7 +2,6 @@
 
 import logging
 from collections import Counter
-from contextlib import suppress
 from datetime import UTC, datetime
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -174,10 +173,8 @@ async def describe_replicas(env: Environment, channel: str = "") -> list[Replica
 async def snapshot_bytes(env: Environment, channel: str = "") -> Counter[str]:
     """Return what the snapshots of each channel take, as far as the service tells the caller."""
     sizes = Counter[str]()
-    # A service of the release before refuses the request, and has no snapshots.
-    with suppress(InvalidRequest):
-        for replica in await describe_replicas(env, channel):
-            sizes[replica.channel] += replica.stored_bytes
+    for replica in await describe_replicas(env, channel):
+        sizes[replica.channel] += replica.stored_bytes
     return sizes
 
 

@@ -19,7 +19,6 @@ from woodpecker.streaming.client.write import merging
 from woodpecker.streaming.client.write.in_flight import CUT_BYTES, RETRY_MS, BatchVerdict, Draft
 from woodpecker.streaming.client.write.session import AttachState, ProducerSession
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.write.condition_columns import BELOW_LEVEL
 from woodpecker.streaming.frames import (
     Ack,
     Attached,
@@ -60,7 +59,6 @@ class _Link:
             ready.batch_max_bytes or merging.MOST_BYTES,
             ready.message_max_bytes or merging.MOST_BYTES,
         )
-        self.judges_conditions = ready.judges_conditions
         self.out_bytes = 0
         self.next_at_ms = 0.0  # when the rate allows the next new batch
         # Once this is set, nothing more is sent, and the link only waits for responses.
@@ -286,8 +284,7 @@ class ProduceLane:
             self._dirty[number] = None
             if is_merging:
                 session.merge(draft, self._merge_limits(merged_bytes))
-            if frame := self._launch(link, session, draft, now_ms):
-                return frame, None
+            return self._launch(link, session, draft, now_ms), None
         return None, min(pauses, default=None)
 
     def _may_attach(self, session: ProducerSession, now_ms: float, pauses: list[float]) -> bool:
@@ -316,7 +313,7 @@ class ProduceLane:
 
     def _launch(
         self, link: _Link, session: ProducerSession, draft: Draft, now_ms: float
-    ) -> ProduceUp | None:
+    ) -> ProduceUp:
         if draft.sequence < 0 and link.rate_bytes_s > 0:
             took_ms = draft.size_bytes / link.rate_bytes_s * 1000
             link.next_at_ms = max(now_ms, link.next_at_ms) + took_ms
@@ -324,12 +321,7 @@ class ProduceLane:
         link.launched(session.number, draft.size_bytes)
         if not draft.conditions:
             return draft.frame(session.number, session.vcid, session.grant_tick)
-        if link.judges_conditions:
-            return draft.conditional_frame(session.number, session.origin, session.grant_tick)
-        # An older leader would drop the frame without an answer.
-        refused = BatchRefused(session=session.number, sequence=draft.sequence, refusal=BELOW_LEVEL)
-        self._on_refused(link, refused)
-        return None
+        return draft.conditional_frame(session.number, session.origin, session.grant_tick)
 
     # --- responses ---
 

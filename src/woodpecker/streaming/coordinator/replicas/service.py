@@ -25,7 +25,6 @@ from woodpecker.streaming.coordinator.replicas.releasing import Postponed
 from woodpecker.streaming.core.access.grants import Rules, quotas_of
 from woodpecker.streaming.core.access.quotas import SETTLED_MS, QuotaUsage, kept_problem
 from woodpecker.streaming.core.cluster.quota_totals import QuotaTotals
-from woodpecker.streaming.core.features import REPLICAS, needs_level
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_number
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.replicas import limits, rules
@@ -65,7 +64,6 @@ class Replicas:
     Use it on one event loop.
 
     Args:
-        level: returns the store's feature level.
         quotas: is told what the snapshots take, and knows what the channels keep.
     """
 
@@ -75,7 +73,6 @@ class Replicas:
         catalog: ChannelCatalog,
         owners: Owners,
         holds: Holds,
-        level: Callable[[], Awaitable[int]],
         quotas: QuotaTotals,
     ) -> None:
         self._context = context
@@ -84,7 +81,6 @@ class Replicas:
         self._catalog = catalog
         self._owners = owners
         self._holds = holds
-        self._level = level
         self._quotas = quotas
         self.adopting = Adopting(context.runtime, self, self._logs, catalog, owners)
         self._channels: dict[int, _Channel] = {}
@@ -132,8 +128,6 @@ class Replicas:
     async def keeper(self, ref: ReplicaRef, *, creates: bool = False) -> Keeper | None:
         """Return a replica's keeper, or None if its channel has no hidden log and gets none."""
         limits.check_ref(ref)
-        if await self._level() < REPLICAS:
-            raise _invalid(needs_level("a replica with snapshots", REPLICAS))
         await self._catalog.wait_loaded()
         await self._catalog.find([ref.channel])
         topic, key = self._resolve(ref)

@@ -51,7 +51,6 @@ class CutRecord:
         ends: the seq at which each pchannel ends.
         earlier: by key, the value that a changed record had at the cut, or None if it was absent.
         problem: why there is no cut.
-        needs_upgrade: whether that is because a member is too old, so that another try is futile.
     """
 
     state: CutState
@@ -60,7 +59,6 @@ class CutRecord:
     ends: dict[str, int] = field(default_factory=dict)
     earlier: dict[str, bytes | None] = field(default_factory=dict)
     problem: str = ""
-    needs_upgrade: bool = False
 
 
 def pause_ms(attempt: int) -> int:

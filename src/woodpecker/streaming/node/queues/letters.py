@@ -8,7 +8,6 @@ import msgspec
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.access.grants import possible_topic
-from woodpecker.streaming.core.features import IDS_IN_LETTERS
 from woodpecker.streaming.core.queues.dead_letters import ENCODING, Source, origin, original
 from woodpecker.streaming.core.queues.records import Rejection
 from woodpecker.streaming.core.queues.spans import Range, merged, missing
@@ -78,8 +77,7 @@ async def source_of(leader: PchannelLeader, vcid: int, name: str) -> Source:
     channel = leader.sequencer.fold.vchannels.get(vcid)
     if channel is None:
         raise Refused(gone(vcid))
-    created_tick = channel.tick if await leader.has_level(IDS_IN_LETTERS) else 0
-    source = partial(Source, subscription=name, created_tick=created_tick)
+    source = partial(Source, subscription=name, created_tick=channel.tick)
     if not possible_topic(channel.name):
         return source(channel=channel.name, partition=0)
     authorizer = leader.context.authorizer

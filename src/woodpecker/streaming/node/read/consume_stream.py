@@ -92,7 +92,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         self._tell_from_now_on()
         stop_watching = self._leader.context.authorizer.watch(self._recheck_permissions)
         try:
-            await self._run(frames.ConsumeReady(term=self._leader.term, checks_origins=True))
+            await self._run(frames.ConsumeReady(term=self._leader.term))
         finally:
             stop_watching()
             await cancel_and_wait(self._receiving, self._telling)

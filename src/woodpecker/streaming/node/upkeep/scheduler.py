@@ -216,7 +216,7 @@ class Upkeep:
                 if needs_positions:
                     await subscriptions.load()
                     needs_positions = False
-                self.unadopted = await count_unadopted(leader)
+                self.unadopted = count_unadopted(leader)
                 self.holders = tuple((await find_holders(leader))[:NAMED_HOLDERS])
             except (WoodpeckerError, Refused) as error:
                 if leader.refusal is None:

@@ -2,29 +2,18 @@
 
 from dataclasses import replace
 
-from woodpecker.errors import WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import CONDITIONAL, ErrorCode, Refusal
 from woodpecker.streaming.core.tables.producers import Result
 from woodpecker.streaming.core.write import conditions as rules
 from woodpecker.streaming.core.write.admission import Admit
-from woodpecker.streaming.core.write.condition_columns import BELOW_LEVEL, Conditions
+from woodpecker.streaming.core.write.condition_columns import Conditions
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
 from woodpecker.streaming.node.write.columns import Prepared, part_of
 
 CONDITION_US = 3
-
-
-async def level_refusal(leader: PchannelLeader) -> Refusal | None:
-    """Return a refusal if the log cannot hold verdicts yet [C49]."""
-    if leader.sequencer.fold.writes_from < 0:
-        try:
-            await leader.follow_level()
-        except WoodpeckerError as error:
-            return leader.refusal or Refusal(kind=ErrorCode.LATER, message=str(error))
-    return None if leader.sequencer.fold.writes_from >= 0 else BELOW_LEVEL
 
 
 def without_read(denied: Refusal) -> Refusal:

@@ -216,7 +216,6 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
     async def _conditional_batch(self, frame: frames.ConditionalBatch) -> None:
         leader, authorizer, conditions = self._leader, self._channel_authorizer, frame.conditions
         batch, fold = frame.without_conditions(), leader.sequencer.fold
-        too_early = await conditional.level_refusal(leader)
         prepared = prepare(batch.messages, leader.settings) or await self._prepare(batch.messages)
         prepared.problem = prepared.problem or condition_rules.malformed(
             conditions, len(batch.messages), prepared.cost_bytes
@@ -227,7 +226,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         denied = authorizer.problem(Action.WRITE, fold, batch.vcid)
         if denied is None and (unread := authorizer.problem(Action.READ, fold, batch.vcid)):
             denied = conditional.without_read(unread)
-        self._batch(batch, prepared, leader.sequencer.read_clock(), denied or too_early, conditions)
+        self._batch(batch, prepared, leader.sequencer.read_clock(), denied, conditions)
 
     async def _prepare(self, messages: frames.Messages) -> Prepared:
         steps = preparing(messages, self._leader.settings)
