@@ -31,6 +31,7 @@ class Producer(Shown, Handle):
         self._inbox = Inbox(portal, inner._submissions, inner.ready)  # noqa: SLF001  not for users
         self._submit: Callable[..., None] = inner._submit  # noqa: SLF001  the same
         self._readiness, self._settings = inner._readiness, inner._settings  # noqa: SLF001  the same
+        self._failed_keys = inner._failed_keys  # noqa: SLF001  the same
 
     @property
     def name(self) -> str | None:
@@ -62,7 +63,8 @@ class Producer(Shown, Handle):
     ) -> Future[Position]:
         """Queue one message, and return a future that gives its position once it is durable.
 
-        If the queue is full, the call waits for room. Other errors are set on the future.
+        If the queue is full, the call waits for room. It raises ``NotWritten`` while nobody has seen
+        the failure of an earlier message with this key. Other errors are set on the future.
         """
         try:
             message, submit = item_of(payload, key, properties, type), self._submit
@@ -76,6 +78,9 @@ class Producer(Shown, Handle):
                 size_bytes += condition.size_bytes
         except Exception as error:  # noqa: BLE001  passed to whoever waits for the future
             return self._inbox.refuse(error)
+        # A program that never looks at its futures would otherwise lose this key for good.
+        if self._failed_keys.by_key and (unseen := self._failed_keys.error_for(message)):
+            raise unseen
         return self._inbox.put(submit, message, size_bytes)
 
     def ready(self) -> None:

@@ -14,6 +14,9 @@ import woodpecker as wp
 from woodpecker import blocking
 from woodpecker.blocking.inbox import INBOX_BYTES
 from woodpecker.streaming import Message
+from woodpecker.streaming.core.access.quotas import QUOTA
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.write import admission
 
 QUEUE_BYTES = 1 << 20
 
@@ -334,3 +337,18 @@ def test_a_forked_child_cannot_submit_while_the_parent_has_calls_queued(it):
     assert os.waitpid(child, 0)[1] == 0
     it.sender.flush()
     assert it.stored() == [b"parent"]
+
+
+def test_a_key_whose_failure_nobody_has_seen_is_refused_at_once(monkeypatch):
+    full = Refusal(kind=ErrorCode.INVALID, message="over its quota", reason=QUOTA)
+    with opened("channel") as it:
+        with monkeypatch.context() as patch:
+            patch.setattr(admission, "_pressed", lambda *_: full)
+            first = it.sender.submit(b"1", key="a")
+            concurrent.wait([first])
+        it.send(b"other", key="b")
+        with pytest.raises(wp.NotWritten, match="submitted before it"):
+            it.sender.submit(b"2", key="a")
+        assert isinstance(first.exception(), wp.Overloaded)
+        it.sender.submit(b"1", key="a").result()
+        assert it.stored() == [b"other", b"1"]

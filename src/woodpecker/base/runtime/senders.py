@@ -47,7 +47,8 @@ class Sender(Protocol):
 Failed = asyncio.Future[Any] | WatchedFuture[Any]
 
 
-def _is_retrieved(future: Failed) -> bool:
+def is_retrieved(future: Failed) -> bool:
+    """Return whether anybody has looked at the error of a future."""
     if isinstance(future, WatchedFuture):
         return future.is_retrieved
     # asyncio keeps this flag for its own warning. A subclass would slow down every ``submit``.
@@ -86,6 +87,11 @@ class Submissions:
         self._gravest: BaseException | None = None  # among those
         self._is_dismissed = False
 
+    @property
+    def has_dropped(self) -> bool:
+        """Whether failures are left to report whose futures are no longer kept."""
+        return bool(self._counts)
+
     def add_failed(self, future: Failed) -> None:
         """Keep a future that has just been given an error."""
         # A program that never flushes must still learn that its writer or producer has ended.
@@ -110,7 +116,7 @@ class Submissions:
             self._failing[self] = None
 
     def _prune(self, kept: int) -> None:
-        self._failed = deque(future for future in self._failed if not _is_retrieved(future))
+        self._failed = deque(future for future in self._failed if not is_retrieved(future))
         while len(self._failed) > kept:
             error = self._failed.popleft().exception()
             assert error is not None

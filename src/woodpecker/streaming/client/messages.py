@@ -396,6 +396,10 @@ def as_item(item: Payload | Message) -> Message | bytes:
 
 def as_items(items: Iterable[Payload | Message]) -> list[Item]:
     """The same of many; no Python code runs for each where all are bytes. Raises: InvalidRequest."""
+    if type(items) is not list and isinstance(items, Mapping):
+        raise InvalidRequest(
+            "give a list of messages, not a mapping, which would send only its keys"
+        )
     found: list[Any] = list(items)
     return found if PLAIN.issuperset(map(type, found)) else list(map(as_item, found))
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
+from types import MappingProxyType
 
 import pytest
 from tests.unit.kafka.distant_kit import a_distant_service, set_trip_ms, timed
@@ -376,6 +377,8 @@ async def test_wrong_arguments_are_refused_and_write_nothing():
                 (lambda: node.transact([7], list), "a key must be"),
                 (lambda: node.transact(["n"], lambda: True), "return a Message"),
                 (lambda: node.transact(["n"], lambda: "text"), "return a Message"),
+                (lambda: node.transact(["n"], lambda: MappingProxyType({b"n": b"1"})), "a Message"),
+                (lambda: node.producer.send_many({b"n": b"1"}), "not a mapping"),
                 (lambda: node.transact(list("abcdef"), lambda: put("a", 1)), "partition"),
                 (lambda: node.increment(timeout_s=-1), "timeout_s"),
             ]:

@@ -2,7 +2,15 @@
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from reprlib import repr as brief
 from typing import Literal, NamedTuple
@@ -50,7 +58,7 @@ def messages_in(result: object) -> list[Message | bytes]:
         return []
     if isinstance(result, Message | bytes | bytearray | memoryview):
         return [as_item(result)]
-    if isinstance(result, str | dict) or not isinstance(result, Iterable):
+    if isinstance(result, str | Mapping) or not isinstance(result, Iterable):
         raise InvalidRequest(
             f"the function of transact returned {brief(result)}: return a Message, a list of "
             "them, or None to write nothing"

@@ -35,6 +35,7 @@ from itertools import islice, takewhile
 from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.client.connection.failures import ROUTING, WAITING
 from woodpecker.streaming.client.messages import Item, to_columns
 from woodpecker.streaming.client.write.conditions import Call, columns_of
@@ -77,6 +78,7 @@ class Draft:
     is_orphan: bool = False
     divided_by: int = 0  # the number of partitions that its keys were divided by, if that matters
     conditions: list[Call] | None = None  # of those of its calls that have one
+    barred: dict[bytes, WoodpeckerError] | None = None  # keys that have failed before it [C1265]
 
     def takes(self, other: Draft) -> bool:
         """Return whether ``other`` can be merged into this draft."""
@@ -193,6 +195,7 @@ class InFlightWindow:
         self.follows_growth = False  # its producer moves the drafts of an outdated session
         self.outdated_by = 0  # the number of partitions with which the leader has refused it [C962]
         self.holds_back = False  # no waiting draft is sent, because its keys are about to move
+        self.has_barred = False  # some draft may have barred keys
         self._next = 0
         self._hole_at: int | None = None  # the lowest sequence number that was dropped
         self._broken: set[int] = set()  # transactions that lost a batch
@@ -495,6 +498,25 @@ class InFlightWindow:
         for part in parts:
             at = sum(draft.sequence <= part.sequence for draft in self.flying)
             self.flying.insert(at, part)
+
+    def bar(self, failed: Draft, keys: dict[bytes, WoodpeckerError]) -> None:
+        """Mark the drafts behind one that was dropped, whose messages with these keys must fail."""
+        flying = [draft for draft in self.flying if 0 <= failed.sequence < draft.sequence]
+        for draft in (*flying, *self.waiting):
+            draft.barred, draft.is_open = keys | draft.barred if draft.barred else keys, False
+            self.has_barred = True
+
+    def take_barred(self) -> list[Draft]:
+        """Return the marked drafts that are certainly not in the log. The caller unmarks them."""
+        marked = [draft for draft in (*self.flying, *self.waiting) if draft.barred]
+        taken = [draft for draft in marked if not (draft.is_out or draft.was_cut)]
+        self.has_barred = len(taken) < len(marked)
+        return taken
+
+    def replace(self, draft: Draft, part: Draft) -> None:
+        """Put a part of a draft in its place."""
+        drafts = self.waiting if draft.sequence < 0 else self.flying
+        drafts[drafts.index(draft)] = part
 
     def take_broken(self) -> list[Draft]:
         """Remove and return the drafts of transactions that have lost a batch.

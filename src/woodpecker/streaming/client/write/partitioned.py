@@ -110,6 +110,7 @@ class PartitionedProducer(Producer):
         for part in added:
             part._submissions = self._submissions  # noqa: SLF001  its own base class
             part._readiness = self._readiness  # noqa: SLF001  the same
+            part._failed_keys = self._failed_keys  # noqa: SLF001  the same
         try:
             await together(Producer.open, added)
         except BaseException:

@@ -28,7 +28,6 @@ from woodpecker.streaming.client.messages import (
     PropertyInput,
     Text,
     as_bytes,
-    as_item,
     as_items,
     as_message,
     checked_size,
@@ -37,6 +36,7 @@ from woodpecker.streaming.client.messages import (
 )
 from woodpecker.streaming.client.write.byte_semaphore import Readiness
 from woodpecker.streaming.client.write.conditions import Condition, Reads, Since, condition_of
+from woodpecker.streaming.client.write.failed_keys import FailedKeys
 from woodpecker.streaming.client.write.in_flight import NO_TXN
 from woodpecker.streaming.client.write.large import send_large
 from woodpecker.streaming.client.write.produce_stream import ProduceLane
@@ -94,7 +94,7 @@ class Producer:
         self._session: ProducerSession | None = None
         self._is_closed = False
         self._submissions = env.senders.new_submissions()  # shared by all its partitions
-        self._readiness = Readiness()  # likewise
+        self._readiness, self._failed_keys = Readiness(), FailedKeys(self._submissions)  # likewise
         self._turn_ends_ms = 0.0
         self._now_ms = env.runtime.monotonic_ms
         self._settings = settings = env.settings
@@ -140,6 +140,7 @@ class Producer:
         session = self._lane.open(self._info.name, self._info.vcid, self._session_name)
         self._session, session.origin = session, origin_of(self._info)
         session.submissions, session.room.readiness = self._submissions, self._readiness
+        session.failed_keys = self._failed_keys
         if self._queue_max_bytes is not None:
             session.limit_queue(self._queue_max_bytes)
         self._env.senders.add(session)
@@ -309,9 +310,14 @@ class Producer:
         there, the next ``flush`` or ``close`` raises it. If you cancel the future, the message may
         still be written. If the producer has ended, the call raises the error that ended it.
 
+        If a message fails, other than for being invalid or for a conflict, the queued ones with its
+        key fail too. Sending them all again therefore keeps their order.
+
         Raises:
             Overloaded: The queue is full, or earlier calls are waiting for it. Await ``ready()``
                 and submit the message again.
+            NotWritten: A submitted message with this key has failed, and nobody has seen that yet,
+                in its future or in ``flush``. The other calls that send raise this too.
             InvalidRequest: The message is invalid or larger than 4 MiB. Use ``send`` for a larger
                 message.
         """
@@ -360,7 +366,10 @@ class Producer:
         ``flush`` and nobody has retrieved that from its future. If several have failed, the error
         counts them, and an unknown outcome takes precedence. They are not sent again.
         """
-        await self._submissions.report_after(self._wait_for_queued())
+        try:
+            await self._submissions.report_after(self._wait_for_queued())
+        finally:
+            self._failed_keys.forget_seen()
 
     async def _wait_for_queued(self) -> None:
         await self.session.flush()
@@ -571,7 +580,7 @@ class Transaction:
 
     async def send_many(self, messages: Iterable[Payload | Message]) -> None:
         """Add several messages, and wait until they are stored. It works like ``send``."""
-        await self._send(list(map(as_item, messages)))
+        await self._send(as_items(messages))
 
     async def _send(self, messages: list[Item]) -> None:
         if not messages:

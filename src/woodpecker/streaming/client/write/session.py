@@ -25,6 +25,7 @@ from woodpecker.streaming.client.messages import Item, as_message
 from woodpecker.streaming.client.write.byte_semaphore import ByteSemaphore
 from woodpecker.streaming.client.write.conditions import Condition, conflict
 from woodpecker.streaming.client.write.dividing import divide
+from woodpecker.streaming.client.write.failed_keys import FailedKeys, behind, is_own_fault, key_of
 from woodpecker.streaming.client.write.in_flight import IN_FLIGHT, NO_TXN, Draft, InFlightWindow
 from woodpecker.streaming.client.write.merging import MOST_BYTES, MergeLimits
 from woodpecker.streaming.core.channels.partitioning import common_partition
@@ -183,6 +184,7 @@ def _part_of(draft: Draft, calls: list[Waiter], numbers: Sequence[int]) -> Draft
         messages=[], size_bytes=0, deadline_ms=draft.deadline_ms, sequence=draft.sequence,
         is_submitted=draft.is_submitted, ephemeral=draft.ephemeral, divided_by=draft.divided_by,
     )  # fmt: skip
+    part.barred = draft.barred
     conditions = {first: own for first, _, own in draft.conditions or ()}
     for number in numbers:
         call = calls[number]
@@ -215,7 +217,7 @@ class ProducerSession:
         wake: tells its present lane that it may have something to send.
         credit_bytes: its part of the stream's credit, when it last got an ack.
         obstacle: the last refusal other than GAP, which is why later batches get GAP.
-        submissions: keeps the failures of ``submit``. Its producer replaces this with its own.
+        submissions, failed_keys: keep the failures of ``submit``. Its producer replaces them.
         divided_by: the number of partitions by which new calls divide their keys, or 0 [C961].
         on_outdated: tells its producer that the leader has refused that number.
         queued_calls: counts the calls that were queued, other than aborts.
@@ -245,6 +247,7 @@ class ProducerSession:
         self.credit_bytes = 0
         self.obstacle: Refusal | None = None
         self.submissions = env.senders.new_submissions()
+        self.failed_keys = FailedKeys(self.submissions)
         self.queued_calls = self.divided_by = 0
         self.on_outdated: Callable[[], object] = int
         self._follows_credit = True
@@ -287,11 +290,15 @@ class ProducerSession:
     def draft(self, messages: list[Item], size_bytes: int) -> Draft:
         """Return a draft whose timeout starts now. Its bytes must be acquired from ``room``.
 
-        Raises: the error that ended this producer, after releasing the bytes.
+        Raises: the error that ended this producer, or NotWritten for a key that has failed, after
+            releasing the bytes.
         """
         if self.ended_by is not None:
             self.room.leave(size_bytes)
             raise copy(self.ended_by)
+        if self.failed_keys.by_key and (error := self.failed_keys.refusal(messages)):
+            self.room.leave(size_bytes)
+            raise error
         deadline_ms = self._env.runtime.monotonic_ms() + self._env.timeout_ms
         return Draft(messages=messages, size_bytes=size_bytes, deadline_ms=deadline_ms)
 
@@ -308,7 +315,7 @@ class ProducerSession:
     ) -> None:
         """Queue a message whose bytes were acquired from ``room``. Raises: as ``draft``."""
         tail = None if condition else self.window.open_for(size_bytes, self.divided_by)
-        if tail is None:
+        if tail is None or self.failed_keys.by_key:
             draft = self.draft([item], size_bytes)
             draft.is_open, draft.divided_by = True, self.divided_by
             draft.conditions = [(0, 1, condition)] if condition else None
@@ -342,6 +349,7 @@ class ProducerSession:
         Returns: the drafts that leave partition ``number``, in order, each with its new partition.
         """
         self.divided_by, moved = count, []
+        self._fail_barred()
         for draft in self.window.take_unwritten():
             # A transaction keeps its number, so the leader refuses it if it has keys.
             is_moving = draft.txn == NO_TXN and draft.divided_by != count
@@ -544,9 +552,20 @@ class ProducerSession:
         division = divide(draft, [call.first for call in calls], refusal, self.origin.number)
         if division is None:
             self.fail(draft, error)
+            if not is_own_fault(refusal):
+                self._bar_keys([(draft, error)])
             return
         failed, *parts = (_part_of(draft, calls, numbers) for numbers in division)
         self.window.put_back(parts := [part for part in parts if part.messages])
+        self._fail_part(waiters, failed, parts, error)
+
+    def _fail_part(
+        self,
+        waiters: list[Waiter | Flush],
+        failed: Draft,
+        parts: list[Draft],
+        error: WoodpeckerError,
+    ) -> None:
         for flush in waiters:
             if isinstance(flush, Flush):
                 flush.follow(parts)
@@ -555,6 +574,46 @@ class ProducerSession:
                 else:
                     flush.forget_one()
         self.fail(failed, error)
+
+    def _bar_keys(self, failed: Sequence[tuple[Draft, WoodpeckerError]]) -> None:
+        """Keep later messages from overtaking the submitted ones of these dropped drafts [C1265]."""
+        keys: dict[bytes, WoodpeckerError] = {}
+        for draft, error in failed:
+            keys |= dict.fromkeys(self._note_keys(draft, error), error)
+        if keys:
+            self.window.bar(next(draft for draft, _ in failed if draft.is_submitted), keys)
+            self._fail_barred()
+
+    def _note_keys(self, draft: Draft, error: WoodpeckerError) -> list[bytes]:
+        keys = []
+        for call in _unmerged(draft.waiters) if draft.is_submitted else ():
+            if isinstance(call, Waiter) and (key := key_of(draft.messages[call.first])):
+                self.failed_keys.add(key, call.future, error)
+                keys.append(key)
+        return keys
+
+    def _fail_barred(self) -> None:
+        for draft in self.window.take_barred():
+            keys, draft.barred = draft.barred or {}, None
+            is_barred = [key_of(item) in keys for item in draft.messages]
+            if not any(is_barred):
+                continue
+            key = key_of(draft.messages[is_barred.index(True)])
+            error = behind(cause := keys[key or b""])
+            waiters = list(_unmerged(draft.waiters))
+            calls = [waiter for waiter in waiters if isinstance(waiter, Waiter)]
+            numbers = defaultdict[bool, list[int]](list)
+            for at, call in enumerate(calls):
+                numbers[any(is_barred[call.first : call.first + (call.count or 1)])].append(at)
+            if draft.txn != NO_TXN or not numbers[False]:
+                self.window.drop(draft)
+                self.fail(draft, error)
+                self._note_keys(draft, cause)
+            else:
+                failed, kept = (_part_of(draft, calls, numbers[side]) for side in (True, False))
+                self.window.replace(draft, kept)
+                self._fail_part(waiters, failed, [kept], error)
+                self._note_keys(failed, cause)
 
     def _report(self, draft: Draft, error: WoodpeckerError) -> None:
         self.room.leave(draft.size_bytes)
@@ -566,7 +625,9 @@ class ProducerSession:
                 waiter.fail(error, self.submissions if draft.is_submitted else None)
 
     def fail_broken(self) -> None:
-        """Fail the remaining drafts of transactions that have lost a batch."""
+        """Fail what must not follow a failed batch: the rest of its transaction, and of its keys."""
+        if self.window.has_barred:
+            self._fail_barred()
         for draft in self.window.take_broken():
             text = f"{self.what}: an earlier batch of this transaction failed, so nothing of it is kept"
             self.fail(draft, NotWritten(text))
@@ -580,9 +641,14 @@ class ProducerSession:
             for draft in self.window.orphan_late(now_ms):
                 self._report(draft, unknown(met, self.what))
         late, is_unknown = self.window.late(now_ms)
-        for draft in late:
-            refusal = draft.refusal or met
-            self.fail(draft, unwritten(refusal, self.what, self._env.timeout_ms, self.obstacle))
+        timeout_ms = self._env.timeout_ms
+        failed = [
+            (draft, unwritten(draft.refusal or met, self.what, timeout_ms, self.obstacle))
+            for draft in late
+        ]
+        for draft, error in failed:
+            self.fail(draft, error)
+        self._bar_keys(failed)
         if is_unknown:
             self.end(met)
         elif late:
