@@ -2,13 +2,13 @@
 
 import struct
 import zlib
+from compression import zstd
 from itertools import pairwise
 from typing import Any
 
 import cramjam
 import pytest
 import xxhash
-import zstandard
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.log.formats.forging import resign_block
@@ -103,7 +103,7 @@ class Slow:
         assert crc == zlib.crc32(data[:8] + data[24:124])
         assert stored_bytes == len(data) - 128
         if self.flags & 3 == 1:
-            self.data = zstandard.decompress(data[128:])
+            self.data = zstd.decompress(data[128:])
         elif self.flags & 3 == 2:
             self.data = bytes(cramjam.lz4.decompress_block(data[128:], output_len=raw_bytes))
         else:

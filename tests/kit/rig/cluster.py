@@ -47,7 +47,7 @@ WORK = {
     "merging": "stream_archive_merged_slices_total",
     "freeing": "stream_archive_freed_bytes_total",
 }
-HAS_KAFKA = all(map(find_spec, ("confluent_kafka", "crc32c", "cramjam")))
+HAS_KAFKA = all(map(find_spec, ("confluent_kafka", "crc32c")))
 PAGE_S = 30
 
 

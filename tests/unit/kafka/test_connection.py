@@ -80,7 +80,7 @@ async def test_no_response_is_left_out_if_a_handler_fails_after_freeing_its_conn
 
 
 async def test_a_response_that_ends_in_an_empty_field_leaves_nothing_to_send(monkeypatch):
-    """An empty last buffer makes asyncio of Python 3.12 and 3.13 spin for ever (gh-155888)."""
+    """An empty last buffer makes asyncio of the first 3.14 releases spin for ever (gh-155888)."""
 
     async def refuse(_):
         return SyncGroupResponse(error_code=25, assignment=b"")

@@ -3,10 +3,10 @@
 import gzip
 import random
 import struct
+from compression import zstd
 
 import cramjam
 import pytest
-import zstandard
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
 from woodpecker.errors import Corrupt, Overloaded, Unavailable
@@ -32,7 +32,7 @@ def xerial(data):
 
 
 def zstd_stream(data):
-    stream = zstandard.ZstdCompressor().compressobj()
+    stream = zstd.ZstdCompressor()
     return stream.compress(data) + stream.flush()
 
 
@@ -42,7 +42,7 @@ COMPRESSORS = {
     "snappy-java": (2, xerial),
     "lz4": (3, lambda data: b"".join(compressing(3, data))),
     "lz4-checksums": (3, lambda data: bytes(cramjam.lz4.compress(data, level=0))),
-    "zstd": (4, zstandard.compress),
+    "zstd": (4, zstd.compress),
     "zstd-stream": (4, zstd_stream),
 }
 

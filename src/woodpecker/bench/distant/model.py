@@ -16,7 +16,7 @@ from woodpecker.app.client import connect_through
 from woodpecker.bench.distant.distance import Distance, Traffic
 from woodpecker.errors import AlreadyExists, Conflict, NotFound
 from woodpecker.log.client import Client
-from woodpecker.log.formats.lz4 import LIBRARY as LZ4
+from woodpecker.log.formats import lz4
 from woodpecker.log.storage import cloud_stream
 from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo
 from woodpecker.log.storage.cloud import PAGE_OBJECTS
@@ -49,14 +49,14 @@ class _Content:
         view = memoryview(data)
         self.size += len(view)
         if (self.size - len(view)) % CHUNK_BYTES:
-            view = memoryview(LZ4.decompress_block(self.chunks.pop(), CHUNK_BYTES) + view)
+            view = memoryview(lz4.decompress_block(self.chunks.pop(), CHUNK_BYTES) + view)
         for start in range(0, len(view), CHUNK_BYTES):
-            self.chunks.append(LZ4.compress_block(view[start : start + CHUNK_BYTES]))
+            self.chunks.append(lz4.compress_block(view[start : start + CHUNK_BYTES]))
         return self
 
     def read(self, start: int, end: int) -> memoryview:
         first, last = start // CHUNK_BYTES, -(-end // CHUNK_BYTES)
-        joined = b"".join(LZ4.decompress_block(one, CHUNK_BYTES) for one in self.chunks[first:last])
+        joined = b"".join(lz4.decompress_block(one, CHUNK_BYTES) for one in self.chunks[first:last])
         return memoryview(joined)[start - first * CHUNK_BYTES : end - first * CHUNK_BYTES]
 
 

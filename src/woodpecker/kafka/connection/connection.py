@@ -458,7 +458,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         request = call.request
         self._has_served = self._has_served or request.api.name != "ApiVersions"
         frame = write_token(body) if request.version == BARE else write_response(request, body)
-        # An empty last part makes asyncio in Python 3.12 and 3.13 spin forever (gh-155888).
+        # An empty last part makes asyncio of the first 3.14 releases spin forever (gh-155888).
         call.frame = list(filter(None, frame))
         self._flush_soon()
 

@@ -1,6 +1,6 @@
 """Compression of whole block bodies: none, zstd, lz4. Bounded by the raw length the header states."""
 
-import zstandard
+from compression import zstd
 
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.log.formats import lz4
@@ -24,8 +24,8 @@ def code_of(name: str) -> int:
 def compress(code: int, raw: Buffer) -> bytes:
     """Compress with ZSTD or LZ4."""
     if code == ZSTD:
-        return zstandard.ZstdCompressor(level=ZSTD_LEVEL).compress(raw)
-    return lz4.LIBRARY.compress_block(raw)
+        return zstd.compress(raw, ZSTD_LEVEL)
+    return lz4.compress_block(raw)
 
 
 def decompress(code: int, stored: Buffer, raw_bytes: int, *, where: str) -> bytes:
@@ -35,8 +35,8 @@ def decompress(code: int, stored: Buffer, raw_bytes: int, *, where: str) -> byte
         Corrupt: ``stored`` is not one whole frame of exactly ``raw_bytes``.
     """
     try:
-        raw = _unzstd(stored, raw_bytes) if code == ZSTD else _unlz4(stored, raw_bytes)
-    except (zstandard.ZstdError, ValueError, MemoryError) as error:
+        raw = (_unzstd if code == ZSTD else lz4.decompress_block)(stored, raw_bytes)
+    except (zstd.ZstdError, ValueError, MemoryError) as error:
         raise Corrupt(
             f"{where}: the compressed body cannot be read: {error}", where=where
         ) from error
@@ -48,12 +48,12 @@ def decompress(code: int, stored: Buffer, raw_bytes: int, *, where: str) -> byte
 
 
 def _unzstd(stored: Buffer, raw_bytes: int) -> bytes:
-    # The decompressor allocates the size that the frame claims, so check that first.
-    claimed = zstandard.frame_content_size(stored)
+    # The decompressor sizes its window by what the frame claims, so check that first.
+    claimed = zstd.get_frame_info(stored).decompressed_size
     if claimed != raw_bytes:
         raise ValueError(f"the frame claims {claimed} bytes, the header {raw_bytes}")
-    return zstandard.ZstdDecompressor().decompress(stored, allow_extra_data=False)
-
-
-def _unlz4(stored: Buffer, raw_bytes: int) -> bytes:
-    return lz4.LIBRARY.decompress_block(stored, raw_bytes)
+    stream = zstd.ZstdDecompressor()
+    raw = stream.decompress(stored, raw_bytes + 1)
+    if not stream.eof or stream.unused_data:
+        raise ValueError("the frame does not end where the body does")
+    return raw

@@ -1,15 +1,11 @@
-"""LZ4's raw blocks and frames, from whichever of two libraries is installed.
-
-The library ``lz4`` decompresses faster, but has no wheels for Python 3.15. There ``cramjam`` takes
-its place. Each reads what the other writes.
-"""
+"""LZ4's raw blocks and frames. cramjam has no size limits, so it only ever gets a buffer to fill."""
 
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
-from importlib import import_module
-from importlib.util import find_spec
 from itertools import islice
+
+from cramjam import DecompressionError, lz4
 
 Buffer = bytes | bytearray | memoryview
 
@@ -33,81 +29,45 @@ def frame_blocks(frame: Buffer) -> Iterator[tuple[int, int]]:
     yield 0, at + (8 if flags & _HAS_CHECKSUM else 4)
 
 
-class WithLz4:
-    """Uses the library ``lz4``."""
-
-    def __init__(self) -> None:
-        self._block, self._frame = import_module("lz4.block"), import_module("lz4.frame")
-
-    def compress_block(self, raw: Buffer) -> bytes:
-        """Return one raw block, without a size."""
-        return bytes(self._block.compress(raw, store_size=False))
-
-    def decompress_block(self, block: Buffer, max_bytes: int) -> bytes:
-        """Raises: ValueError: The block is damaged, or holds more than ``max_bytes``."""
-        try:
-            return bytes(self._block.decompress(block, uncompressed_size=max_bytes))
-        except self._block.LZ4BlockError as error:
-            raise ValueError(str(error)) from error
-
-    def compress_frame(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
-        """Yield the parts of one frame. Its blocks are independent, as Java's consumer requires."""
-        compressor = self._frame.LZ4FrameCompressor(block_linked=False)
-        yield compressor.begin()
-        yield from map(compressor.compress, pieces)
-        yield compressor.flush()
-
-    def decompress_frame(self, frame: bytes, max_bytes: int) -> bytes | None:
-        """Return the content of the first frame, or None if it is more than ``max_bytes``."""
-        plain: bytes = self._frame.LZ4FrameDecompressor().decompress(frame, max_bytes + 1)
-        return plain if len(plain) <= max_bytes else None
+def compress_block(raw: Buffer) -> bytes:
+    """Return one raw block, without a size."""
+    return bytes(lz4.compress_block(raw, store_size=False))
 
 
-class WithCramjam:
-    """Does the same as ``WithLz4`` with the library ``cramjam``.
-
-    That library has no size limits, so it only ever gets a buffer to fill.
-    """
-
-    def __init__(self) -> None:
-        cramjam = import_module("cramjam")
-        self._lz4, self._error = cramjam.lz4, cramjam.DecompressionError
-
-    def compress_block(self, raw: Buffer) -> bytes:
-        return bytes(self._lz4.compress_block(raw, store_size=False))
-
-    def decompress_block(self, block: Buffer, max_bytes: int) -> bytes:
-        raw = bytearray(min(max_bytes, len(block) * MAX_RATIO))
-        try:
-            size = self._lz4.decompress_block_into(block, raw, output_len=len(raw))
-        except self._error as error:
-            raise ValueError(str(error)) from error
-        return bytes(memoryview(raw)[:size])
-
-    def compress_frame(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
-        compressor = self._lz4.Compressor(level=0, content_checksum=False, block_linked=False)
-        for piece in pieces:
-            compressor.compress(piece)
-            yield bytes(compressor.flush())
-        yield bytes(compressor.finish())
-
-    def decompress_frame(self, frame: bytes, max_bytes: int) -> bytes | None:
-        room = min(max_bytes, len(frame) * MAX_RATIO)
-        with suppress(IndexError, struct.error):
-            held = 0
-            for block_bytes, end in islice(frame_blocks(frame), _BLOCKS_MAX_COUNT):
-                held += block_bytes
-                if not block_bytes:
-                    frame, room = frame[:end], min(room, held)
-        plain = bytearray(room)
-        try:
-            size = self._lz4.decompress_into(frame, plain)
-        except self._error as error:
-            # Only its text tells a full buffer from damage.
-            if "failed to write whole buffer" in str(error):
-                return None
-            raise
-        return bytes(memoryview(plain)[:size])
+def decompress_block(block: Buffer, max_bytes: int) -> bytes:
+    """Raises: ValueError: The block is damaged, or holds more than ``max_bytes``."""
+    raw = bytearray(min(max_bytes, len(block) * MAX_RATIO))
+    try:
+        size = lz4.decompress_block_into(block, raw, output_len=len(raw))
+    except DecompressionError as error:
+        raise ValueError(str(error)) from error
+    return bytes(memoryview(raw)[:size])
 
 
-LIBRARY = WithLz4() if find_spec("lz4") else WithCramjam()
+def compress_frame(pieces: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the parts of one frame. Its blocks are independent, as Java's consumer requires."""
+    compressor = lz4.Compressor(level=0, content_checksum=False, block_linked=False)
+    for piece in pieces:
+        compressor.compress(piece)
+        yield bytes(compressor.flush())
+    yield bytes(compressor.finish())
+
+
+def decompress_frame(frame: bytes, max_bytes: int) -> bytes | None:
+    """Return the content of the first frame, or None if it is more than ``max_bytes``."""
+    room = min(max_bytes, len(frame) * MAX_RATIO)
+    with suppress(IndexError, struct.error):
+        held = 0
+        for block_bytes, end in islice(frame_blocks(frame), _BLOCKS_MAX_COUNT):
+            held += block_bytes
+            if not block_bytes:
+                frame, room = frame[:end], min(room, held)
+    plain = bytearray(room)
+    try:
+        size = lz4.decompress_into(frame, plain)
+    except DecompressionError as error:
+        # Only its text tells a full buffer from damage.
+        if "failed to write whole buffer" in str(error):
+            return None
+        raise
+    return bytes(memoryview(plain)[:size])

@@ -1,16 +1,17 @@
 """CRC-32C and the compression codecs of Kafka's record batches.
 
-A codec is selected by its number in a batch's attributes. The libraries crc32c and cramjam (for
-snappy) come with the ``kafka`` extra. Decompression never allocates much more than its size limit.
+A codec is selected by its number in a batch's attributes. The library crc32c comes with the
+``kafka`` extra. Decompression never allocates much more than its size limit.
 """
 
 import struct
 import zlib
 from collections.abc import Callable, Iterator
+from compression import zstd
 from contextlib import suppress
 from itertools import accumulate, islice
 
-import zstandard
+from cramjam import snappy
 
 from woodpecker.errors import Corrupt
 from woodpecker.log.formats import lz4
@@ -26,19 +27,18 @@ _WRONG_END = "the compressed data of a record batch does not end where the batch
 _STEP_BYTES = 32 << 10  # this is also the size of a block of snappy-java
 _PIECE_BYTES = 256 << 10
 _STEP_BLOCKS = 100
-_ZSTD_HAS_CHECKSUM = 0x04
+_ZSTD_IS_SINGLE_SEGMENT = 0x20
 _BLOCKS_MAX_COUNT = 4_096  # the size of data with more blocks is not judged by their headers
 
 
 try:
     import crc32c as checksums
-    from cramjam import snappy
 except ImportError:
-    checksums = snappy = None  # type: ignore[assignment]
+    checksums = None  # type: ignore[assignment]
 
 
 def is_installed() -> bool:
-    """Return whether the ``kafka`` extra is installed, which checksums and snappy need."""
+    """Return whether the ``kafka`` extra is installed, which checksums need."""
     return checksums is not None
 
 
@@ -67,8 +67,7 @@ def decompressing(codec: int, data: bytes, max_bytes: int) -> Iterator[bytes]:
     Those two codecs are several times as fast as gzip.
 
     Raises:
-        Corrupt: The data is damaged, unpacks to more than ``max_bytes``, or needs a codec that is
-            unknown or not installed.
+        Corrupt: The data is damaged, unpacks to more than ``max_bytes``, or has an unknown codec.
     """
     if codec >= len(CODECS):
         raise Corrupt(f"a record batch with codec {codec}, which is not known")
@@ -104,38 +103,35 @@ def _gzip(data: bytes, _: int) -> Iterator[bytes]:
 
 
 def _lz4(data: bytes, max_bytes: int) -> Iterator[bytes]:
-    plain = lz4.LIBRARY.decompress_frame(data, max_bytes)
+    plain = lz4.decompress_frame(data, max_bytes)
     if plain is None:
         raise _too_large(max_bytes)
     yield plain
-    yield from _check_end(lz4.frame_blocks(data), len(data))
-
-
-def _zstd(data: bytes, _: int) -> Iterator[bytes]:
-    with zstandard.ZstdDecompressor().stream_reader(data) as stream:
-        # A short read is the end of the frame.
-        while len(piece := stream.read(_PIECE_BYTES)) == _PIECE_BYTES:
-            yield piece
-        yield piece
-    yield from _check_end(_zstd_blocks(data), len(data))
-
-
-def _check_end(blocks: Iterator[tuple[int, int]], size_bytes: int) -> Iterator[bytes]:
-    """Walk to the end of a frame in steps, since the libraries do not say whether they reached it."""
+    # The library does not say whether it reached the frame's end, so walk there in steps.
     end = -1
-    with suppress(IndexError, struct.error, zstandard.ZstdError):
-        for number, (block_bytes, at) in enumerate(blocks, 1):
+    with suppress(IndexError, struct.error):
+        for number, (block_bytes, at) in enumerate(lz4.frame_blocks(data), 1):
             if not block_bytes:
                 end = at
             if number % _STEP_BLOCKS == 0:
                 yield b""
-    if end != size_bytes:
+    if end != len(data):
+        raise WrongEnd(_WRONG_END)
+
+
+def _zstd(data: bytes, _: int) -> Iterator[bytes]:
+    stream = zstd.ZstdDecompressor()
+    for at in range(0, len(data), _STEP_BYTES):
+        yield stream.decompress(data[at : at + _STEP_BYTES], _PIECE_BYTES)
+        while not (stream.needs_input or stream.eof):
+            yield stream.decompress(b"", _PIECE_BYTES)
+        if stream.eof:
+            break
+    if not stream.eof or stream.unused_data or at + _STEP_BYTES < len(data):
         raise WrongEnd(_WRONG_END)
 
 
 def _snappy(data: bytes, max_bytes: int) -> Iterator[bytes]:
-    if snappy is None:
-        raise Corrupt(HOW_TO_GET)
     left = max_bytes
     for block in _snappy_blocks(memoryview(data)):
         if (left := left - snappy.decompress_raw_len(block)) < 0:
@@ -169,9 +165,6 @@ def compressing(codec: int, plain: bytes | bytearray) -> Iterator[bytes]:
     """Compress the records of a batch in the form that Java's producer uses, one part at a time.
 
     A part takes a few milliseconds at most, and may be empty.
-
-    Raises:
-        Corrupt: The codec is snappy and the ``kafka`` extra is not installed.
     """
     pieces = (bytes(plain[at : at + _STEP_BYTES]) for at in range(0, len(plain), _STEP_BYTES))
     return _COMPRESSORS[codec](pieces, len(plain))
@@ -184,8 +177,6 @@ def _to_gzip(pieces: Iterator[bytes], _: int) -> Iterator[bytes]:
 
 
 def _to_snappy(pieces: Iterator[bytes], _: int) -> Iterator[bytes]:
-    if snappy is None:
-        raise Corrupt(HOW_TO_GET)
     yield _XERIAL + struct.pack(">ii", 1, 1)
     for piece in pieces:
         block = bytes(snappy.compress_raw(piece))
@@ -193,11 +184,12 @@ def _to_snappy(pieces: Iterator[bytes], _: int) -> Iterator[bytes]:
 
 
 def _to_lz4(pieces: Iterator[bytes], _: int) -> Iterator[bytes]:
-    return lz4.LIBRARY.compress_frame(pieces)
+    return lz4.compress_frame(pieces)
 
 
 def _to_zstd(pieces: Iterator[bytes], size_bytes: int) -> Iterator[bytes]:
-    compressor = zstandard.ZstdCompressor().compressobj(size=size_bytes)
+    compressor = zstd.ZstdCompressor()
+    compressor.set_pledged_input_size(size_bytes)
     yield from map(compressor.compress, pieces)
     yield compressor.flush()
 
@@ -222,7 +214,7 @@ def may_exceed(codec: int, data: memoryview, max_bytes: int) -> bool:
     """
     if len(data) * _RATIOS[codec] <= max_bytes:
         return False
-    with suppress(IndexError, ValueError, struct.error, zstandard.ZstdError):
+    with suppress(IndexError, ValueError, struct.error):
         sizes = accumulate(_BOUNDS[codec](data))
         is_within = all(size <= max_bytes for size in islice(sizes, _BLOCKS_MAX_COUNT))
         return not is_within or next(sizes, None) is not None
@@ -255,18 +247,16 @@ def _lz4_bounds(data: memoryview) -> Iterator[int]:
 
 
 def _zstd_bounds(data: memoryview) -> Iterator[int]:
-    return (block_bytes for block_bytes, _ in _zstd_blocks(data))
-
-
-def _zstd_blocks(data: bytes | memoryview) -> Iterator[tuple[int, int]]:
-    """Do the same as ``lz4.frame_blocks``. A block holds at most 128 KiB (RFC 8878)."""
-    at, is_last = zstandard.frame_header_size(data), False
+    """A block holds at most 128 KiB, and the size of the frame's header varies (RFC 8878)."""
+    flags = data[4]
+    is_single = bool(flags & _ZSTD_IS_SINGLE_SEGMENT)
+    at = 5 + (not is_single) + (0, 1, 2, 4)[flags & 3] + (is_single, 2, 4, 8)[flags >> 6]
+    is_last = False
     while not is_last:
         header = data[at] | data[at + 1] << 8 | data[at + 2] << 16
         is_last, is_run = bool(header & 1), header >> 1 & 3 == 1
         at += 3 + (1 if is_run else header >> 3)
-        yield 128 << 10, at
-    yield 0, at + (4 if data[4] & _ZSTD_HAS_CHECKSUM else 0)
+        yield 128 << 10
 
 
 _BOUNDS = (_plain_bounds, _gzip_bounds, _snappy_bounds, _lz4_bounds, _zstd_bounds)

@@ -3,10 +3,10 @@
 import struct
 import tracemalloc
 from collections.abc import Callable
+from compression import zstd
 
 import cramjam
 import pytest
-import zstandard
 from tests.compatibility.golden.samples import draft_of, full_draft, packed
 from tests.unit.log.formats.forging import resign_block
 
@@ -129,7 +129,7 @@ def _body(code: int, stored: bytes, raw_bytes: int) -> bytearray:
 
 def _claiming(size: int) -> bytes:
     """A zstd frame whose header claims any size of content."""
-    frame = bytearray(zstandard.ZstdCompressor().compress(bytes(1 << 17)))
+    frame = bytearray(zstd.compress(bytes(1 << 17)))
     assert frame[4] >> 6 == 2  # four bytes of content size
     at = 5 if frame[4] & 0x20 else 6
     assert struct.unpack_from("<I", frame, at)[0] == 1 << 17
@@ -141,14 +141,14 @@ ZERO = bytes(4096)
 FORGED_BODIES: dict[str, Callable[[], bytearray]] = {
     "zstd garbage": lambda: _body(1, b"garbage", 100),
     "zstd nothing": lambda: _body(1, b"", 100),
-    "zstd longer": lambda: _body(1, zstandard.compress(ZERO), 4000),
-    "zstd shorter": lambda: _body(1, zstandard.compress(ZERO), 5000),
+    "zstd longer": lambda: _body(1, zstd.compress(ZERO), 4000),
+    "zstd shorter": lambda: _body(1, zstd.compress(ZERO), 5000),
     "zstd without its size": lambda: _body(
-        1, zstandard.ZstdCompressor(write_content_size=False).compress(ZERO), 4096
+        1, zstd.compress(ZERO, options={zstd.CompressionParameter.content_size_flag: 0}), 4096
     ),
-    "zstd and more": lambda: _body(1, zstandard.compress(ZERO) + b"x", 4096),
-    "zstd twice": lambda: _body(1, zstandard.compress(ZERO) * 2, 4096),
-    "zstd cut": lambda: _body(1, zstandard.compress(ZERO)[:-1], 4096),
+    "zstd and more": lambda: _body(1, zstd.compress(ZERO) + b"x", 4096),
+    "zstd twice": lambda: _body(1, zstd.compress(ZERO) * 2, 4096),
+    "zstd cut": lambda: _body(1, zstd.compress(ZERO)[:-1], 4096),
     "zstd claims too much": lambda: _body(1, _claiming((1 << 32) - 1), 1 << 17),
     "zstd lies as the header does": lambda: _body(1, _claiming(1 << 20), 1 << 20),
     "lz4 garbage": lambda: _body(2, b"\xff" * 50, 100),

@@ -1,8 +1,7 @@
-"""Both libraries for LZ4 read each other's output, and neither exceeds a size limit."""
+"""LZ4 reads what the releases wrote, and exceeds no size limit."""
 
 import random
 import tracemalloc
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,6 @@ from woodpecker.log.formats.block import Block
 from woodpecker.streaming.codec import kafka_compression
 
 GOLDEN = Path(__file__).resolve().parents[3] / "compatibility/golden"
-LIBRARIES = [lz4.WithCramjam(), *([lz4.WithLz4()] if find_spec("lz4") else [])]
 CONTENTS = [b"", b"x", bytes(200_000), random.Random(1).randbytes(100_000), b"order 17;" * 30_000]
 LZ4 = 3  # in the attributes of a Kafka batch
 # The library lz4 wrote these, as in the releases and with every option of the frame format.
@@ -21,12 +19,6 @@ FRAMES = [
     "04224d18604082100000005f7065636b730500ff74507065636b7300000000",
     "04224d187c409001000000000000b8100000005f7065636b730500ff74507065636b7388fe34240000000021334709",
 ]
-
-
-@pytest.fixture(params=LIBRARIES, ids=lambda library: type(library).__name__)
-def library(request, monkeypatch):
-    monkeypatch.setattr(lz4, "LIBRARY", request.param)
-    return request.param
 
 
 def decompress(frame, max_bytes):
@@ -38,17 +30,15 @@ def frame_of(content):
 
 
 @pytest.mark.parametrize("content", CONTENTS, ids=len)
-def test_every_library_reads_what_one_wrote(library, content):
-    block, frame = library.compress_block(memoryview(content)), frame_of(content)
+def test_blocks_and_frames_come_back(content):
+    block, frame = lz4.compress_block(memoryview(content)), frame_of(content)
     assert frame[4] & 0x20, "Java's consumer reads only independent blocks"
-    for reader in LIBRARIES:
-        assert reader.decompress_block(memoryview(block), len(content)) == content
-        assert reader.decompress_block(block, len(content) + 9) == content
-        assert reader.decompress_frame(frame, len(content)) == content
-        assert reader.decompress_frame(frame + frame + b"?", 1 << 30) == content
+    assert lz4.decompress_block(memoryview(block), len(content)) == content
+    assert lz4.decompress_block(block, len(content) + 9) == content
+    assert lz4.decompress_frame(frame, len(content)) == content
+    assert lz4.decompress_frame(frame + frame + b"?", 1 << 30) == content
 
 
-@pytest.mark.usefixtures("library")
 def test_what_the_releases_stored_is_read():
     plain, packed = ((GOLDEN / f"block-{name}.v1").read_bytes() for name in ("none", "lz4"))
     assert Block.parse(packed).payloads == Block.parse(plain).payloads
@@ -56,14 +46,13 @@ def test_what_the_releases_stored_is_read():
         assert decompress(bytes.fromhex(frame), 400) == b"pecks" * 80
 
 
-def test_a_block_that_is_damaged_or_too_large_is_refused(library):
-    block = library.compress_block(bytes(4096))
+def test_a_block_that_is_damaged_or_too_large_is_refused():
+    block = lz4.compress_block(bytes(4096))
     for data, max_bytes in ((block, 4095), (block[:-1], 4096), (b"", 10), (b"\xff" * 50, 100)):
         with pytest.raises(ValueError):
-            library.decompress_block(data, max_bytes)
+            lz4.decompress_block(data, max_bytes)
 
 
-@pytest.mark.usefixtures("library")
 def test_a_frame_is_too_large_by_one_byte_and_damage_is_not_taken_for_that():
     frame = frame_of(bytes(100_000))
     assert kafka_compression.may_exceed(LZ4, memoryview(frame), 99_999)
@@ -74,7 +63,6 @@ def test_a_frame_is_too_large_by_one_byte_and_damage_is_not_taken_for_that():
         decompress(b"?" + frame[1:], 100_000)
 
 
-@pytest.mark.usefixtures("library")
 @pytest.mark.parametrize("cut_bytes", [0, 20])
 def test_a_huge_frame_is_refused_without_being_unpacked(cut_bytes):
     frame = frame_of(bytes(32 << 20))
