@@ -24,6 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 MADE := $(VENV)/.made
 BASE := $(VENV)/.base
 TESTS := $(VENV)/.tests
+KILL_TOOLS := $(VENV)/.faults
 DEV := $(VENV)/.dev
 DEMO := $(VENV)/.demo
 DOCS := $(VENV)/.docs
@@ -31,7 +32,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
-.PHONY: test-long test-release kafka-jars lint-macos demo-macos test-newest-short test-times
+.PHONY: test-areas test-release kafka-jars lint-macos demo-macos test-newest-short test-times
 .PHONY: servers installed sim hunt mutants kill-short kill counts check lint proto openapi reference docs figures manifests screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
@@ -42,7 +43,7 @@ help:
 	@echo '  make test       2 min         run the fast tests, which need nothing but pip (ARGS=PATH runs some)'
 	@echo '  make format     seconds       format the code, and fix what the linter can'
 	@echo '  make check      minutes       check style, types and imports, and test the architecture and the manual'
-	@echo '  make test-long  under 45 min  run the integration, deep and kill tests, as CI does (after make servers)'
+	@echo '  make test-areas minutes       test the outer parts that you have changed, such as the console (after make servers)'
 	@echo '  make hunt       20 min        look for new bugs with fresh seeds and slow tests (MINUTES=20)'
 	@echo
 	@echo 'More tests and demos:'
@@ -96,24 +97,23 @@ test: $(TESTS)
 test-times: $(TESTS)
 	@$(PYTEST) --record-times -n $(JOBS) --dist worksteal $(HUNG)360
 
-# The tests of a file share their servers, so a file stays with one worker.
-test-integration: $(DEV)
-	@$(PYTEST) --tier integration -n $(WAITING_JOBS) --dist loadfile --no-loadscope-reorder $(HUNG)660 $(ARGS)
-
-test-deep: $(DEV)
-	@$(PYTEST) --tier deep -n $(JOBS) --dist worksteal $(HUNG)360 $(ARGS)
-
-kill-short: $(DEV)
-	@$(PYTEST) --tier kill -n $(WAITING_JOBS) --dist worksteal $(HUNG)660 tests/faults $(ARGS)
-
-test-slow: $(DEV)
-	@$(PYTEST) --tier slow -n $(WAITING_JOBS) --dist loadgroup $(HUNG)3100 $(ARGS)
-
 # Tests are handed out by file, because those of a file share their servers.
 BY_FILE = -n $(JOBS) --dist loadfile --no-loadscope-reorder $(PATIENT)
 
-test-long: $(DEV)
-	@$(PYTEST) --tier integration --tier deep --tier kill $(BY_FILE) $(ARGS)
+test-integration: $(DEV)
+	@$(PYTEST) --tier integration $(BY_FILE) $(ARGS)
+
+test-areas: $(DEV)
+	@$(PYTEST) --tier integration --only-areas --skip-unchanged --record-areas $(BY_FILE) $(ARGS)
+
+test-deep: $(DEV)
+	@$(PYTEST) --tier deep $(BY_FILE) $(ARGS)
+
+kill-short: $(KILL_TOOLS)
+	@$(PYTEST) --tier kill -n $(WAITING_JOBS) --dist worksteal $(PATIENT) tests/faults $(ARGS)
+
+test-slow: $(DEV)
+	@$(PYTEST) --tier slow -n $(WAITING_JOBS) --dist loadgroup $(HUNG)3100 $(ARGS)
 
 # The second run has the tests that need the machine to themselves.
 test-release: $(DEV)
@@ -134,7 +134,7 @@ NEAR_DEPENDENCIES := $(addprefix tests/,test_smoke.py conformance compatibility/
     $(addprefix tests/unit/,base/runtime cli log/formats log/rpc tables/arrow tables/schemas) \
     --tier=deep --ignore=tests/conformance/uvloop
 
-# `.ci/install release` installs this interpreter.
+# `.ci/install` installs this interpreter.
 test-newest-short:
 	@$(MAKE) --no-print-directory test-newest PYTHON=.cache/newest-python/bin/python ARGS="$(NEAR_DEPENDENCIES)"
 
@@ -154,10 +154,10 @@ hunt: $(DEV)
 	@$(BIN)/python -m tests.hunt $(MINUTES)
 
 # Only its operators are used, which need parso and attrs. CI installs none of this.
-COSMIC_RAY := .cache/cosmic-ray-8.9.0
+COSMIC_RAY := .cache/cosmic-ray-8.10.0
 
 $(COSMIC_RAY): | $(DEV)
-	@$(PIP) install --quiet --no-deps --target $@ cosmic-ray==8.9.0 parso==0.8.8 $(OR_SAY_PIP)
+	@$(PIP) install --quiet --no-deps --target $@ cosmic-ray==8.10.0 parso==0.8.8 $(OR_SAY_PIP)
 
 mutants: $(DEV) $(COSMIC_RAY)
 	@PYTHONPATH=$(COSMIC_RAY) $(BIN)/python -m tests.mutation $(ARGS)
@@ -290,10 +290,15 @@ $(TESTS): $(LOCKED) | $(MADE)
 	@$(PIP) install --quiet $(PINS) -e '.[dev-tests]' $(OR_SAY_PIP)
 	@touch $(BASE) $@
 
+$(KILL_TOOLS): $(LOCKED) | $(MADE)
+	@echo 'installing Woodpecker and what the kill tier needs into $(VENV)'
+	@$(PIP) install --quiet $(PINS) -e '.[dev-faults]' $(OR_SAY_PIP)
+	@touch $(BASE) $(TESTS) $@
+
 $(DEV): $(LOCKED) | $(MADE)
 	@echo 'installing Woodpecker and all development tools into $(VENV) (0.6 GB on disk, once)'
 	@$(PIP) install --quiet $(PINS) -e '.[dev]' $(OR_SAY_PIP)
-	@touch $(BASE) $(TESTS) $(DOCS) $@
+	@touch $(BASE) $(TESTS) $(KILL_TOOLS) $(DOCS) $@
 
 $(DOCS): $(LOCKED) | $(MADE)
 	@$(PIP) install --quiet $(PINS) -e '.[dev-docs]' $(OR_SAY_PIP)

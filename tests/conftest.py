@@ -32,6 +32,8 @@ pytest_plugins = [
     "tests.seeds",
     "tests.cpu_times",
     "tests.tiers",
+    "tests.areas",
+    "tests.file_times",
     "tests.release",
     "tests.hunt",
     "woodpecker.testing.kafka_plugin",

@@ -30,6 +30,12 @@ def split(test: str) -> tuple[str, str]:
     return file, function
 
 
+def is_partial(config: pytest.Config) -> bool:
+    """Whether this run leaves out tests of its tiers."""
+    is_elsewhere = config.invocation_params.dir != config.rootpath
+    return is_elsewhere or any(getattr(config.option, name, None) for name in CHOICES)
+
+
 def to_text(times_ms: dict[str, float]) -> str:
     cases = defaultdict(list)
     for test, ms in times_ms.items():
@@ -97,8 +103,7 @@ def pytest_configure(config: pytest.Config) -> None:
     options = config.option
     if not options.record_times:
         return
-    is_elsewhere = config.invocation_params.dir != config.rootpath
-    if is_elsewhere or any(getattr(options, name, None) for name in CHOICES):
+    if is_partial(config):
         raise pytest.UsageError("--record-times needs all fast tests: run `make test-times`")
     options.tier, options.ignore_times = ["fast"], True
     config.pluginmanager.register(Recorder())

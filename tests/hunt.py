@@ -1,7 +1,8 @@
 """Looks for new bugs for a given time, which is what ``make hunt`` does.
 
-One process runs the slow tests that have waited longest. Beside it, the randomized tests and then
-the simulators run in rounds, each with fresh seeds. Whatever has begun when the time is up may finish.
+One process counts bytecodes, runs all tests of the areas that CI may leave out (``areas.py``), and
+then the slow tests that have waited longest. Beside it, the randomized tests and then the simulators
+run in rounds, each with fresh seeds. Whatever has begun when the time is up may finish.
 
 This module is also the plugin behind ``pytest --hunt SECONDS``. It remembers in ``.cache/hunt``
 when each test last passed, so a failed test is among the first in the next hunt.
@@ -109,6 +110,16 @@ def seeded_rounds(seed, seconds, clock=time.monotonic):
         seed += SEEDS_PER_ROUND
 
 
+def long_tests(seed, seconds, clock=time.monotonic):
+    """Yield the commands that do not depend on a round's seeds. The slow tests get what time is left."""
+    end_s = clock() + seconds
+    yield {"counts": ["benchmarks.counts"]}
+    areas = ["--tier=integration", "--only-areas", "-n2", "--dist=loadfile"]
+    yield {"areas": ["pytest", "-q", "--timeout=600", *areas]}
+    left_s = max(0, int(end_s - clock()))
+    yield {"slow": [*hunting_command(seed, left_s), "--tier=slow", "-m", "not alone"]}
+
+
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.hunt", description=__doc__)
     parser.add_argument("minutes", type=int)
@@ -118,10 +129,12 @@ def main():
     (ROOT / STATE).mkdir(parents=True, exist_ok=True)
     print(f"Hunting with {VARIABLE}={seed}. The whole output is in {STATE}.", flush=True)
 
-    slow = {"slow": [*hunting_command(seed, seconds), "--tier=slow", "-m", "not alone"]}
+    def long_failures():
+        return [name for part in long_tests(seed, seconds) for name in failures_of(seed, part)]
+
     failed = []
     with ThreadPoolExecutor() as pool:
-        slow_failures = pool.submit(failures_of, seed, slow)
+        slow_failures = pool.submit(long_failures)
         for round_seed, commands in seeded_rounds(seed, seconds):
             failed += failures_of(round_seed, commands)
         failed += slow_failures.result()

@@ -66,7 +66,7 @@ def test_the_installed_package(form, release, seaweed, shell):
 def test_the_newest_python_needs_no_compiler(seaweed, shell):
     python = shutil.which(NEWEST_PYTHON) or shutil.which(ROOT / ".cache/newest-python/bin/python")
     if python is None:
-        pytest.skip(f"needs {NEWEST_PYTHON}, which `.ci/install release` installs")
+        pytest.skip(f"needs {NEWEST_PYTHON}, which `.ci/install` installs")
     pip = new_environment(shell, python, PIP_ONLY_BINARY=":all:")
     pip("install", "--no-compile", f"{PACKAGE} @ {git_url('HEAD')}")
     check_the_readme(shell, pip, seaweed, first_seq=0)
