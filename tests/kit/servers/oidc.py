@@ -13,7 +13,7 @@ from woodpecker.base.host.direct_http import open_directly
 from woodpecker.base.host.programs import MADE
 from woodpecker.testing.servers.process import ServerProcess, free_port
 
-PACKAGE = "oidc-provider@9.17.0"
+PACKAGE = "oidc-provider@9.18.0"
 LIBRARY = "node_modules/oidc-provider/lib/index.js"
 TIMEOUT_S = 30.0
 
