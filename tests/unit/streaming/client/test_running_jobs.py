@@ -10,6 +10,7 @@ from collections import defaultdict
 from concurrent.futures import BrokenExecutor, Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager, nullcontext
 from itertools import pairwise
+from typing import TYPE_CHECKING
 
 import pytest
 from tests.unit.blocking.test_blocking_parity import blocking_client
@@ -20,6 +21,9 @@ from tests.unit.streaming.test_dead_letters import origin, read
 
 import woodpecker as wp
 from woodpecker.testing.virtual import on_virtual_time
+
+if TYPE_CHECKING:
+    from woodpecker import Message
 
 
 async def run_for(seconds, jobs, function, **options):
@@ -263,6 +267,17 @@ async def test_a_base_exception_in_one_task_ends_the_run_after_the_other_jobs():
             with pytest.raises(Fatal):
                 await asyncio.wait_for(jobs.run(job, concurrency=3), 60)
         assert await drain(channel) == {0: 2}
+
+
+@on_virtual_time
+async def test_a_job_may_be_annotated_with_a_type_that_only_the_checker_imports():
+    async def job(_: Message) -> None:
+        jobs.stop()
+
+    async with a_channel(1) as (_, channel):
+        async with worker(channel) as jobs:
+            await jobs.run(job)
+        assert await drain(channel) == {}
 
 
 async def test_a_wrapped_generator_and_a_missing_parameter_cost_no_message():
