@@ -1,7 +1,7 @@
 """Keeps the user's state in step with a log. ``snapshots.py`` stores the snapshots of that state."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Self
@@ -191,8 +191,15 @@ class Replica(BaseReplica):
                     return False
                 if batch is None:
                     return True
-                await self._advance(partial(self._functions.apply_all, batch), batch.end_seq)
+                entries = self._counted(batch)
+                await self._advance(partial(self._functions.apply_all, entries), batch.end_seq)
                 self._save_if_due()
+
+    def _counted(self, entries: Iterable[Entry]) -> Iterator[Entry]:
+        """Move ``next_seq`` after each entry, because others may look at the state between two."""
+        for entry in entries:
+            yield entry
+            self._next_seq = entry.seq + 1
 
     async def _load(self, patience_ms: int | None) -> None:
         """Replace the state with the newest snapshot, if one that loads is ahead of it."""

@@ -4,16 +4,22 @@ It is ``b1.`` and then, in URL-safe Base64 without padding, a raw DEFLATE stream
 CRC-32 in four bytes. The stream holds a msgpack array: the number of messages, ten columns with a
 row for each partition, and the replica's name, which may be empty or missing. Each row is stored as
 its difference from the one before, because partitions are alike. An eleventh column, if it has a 1,
-says that the bookmark is astride a growth. A reader ignores further columns and elements.
+says that the bookmark is astride a growth. A fourth element has the rows of ``Bookmark.ahead``. A
+reader ignores further columns and elements.
 
 [C1180] A bookmark lies between messages. It stands for all messages below its positions, and for
 none of a partition that it does not name.
+
+[C1700] While ``apply`` or ``load`` runs, nobody else can tell whether it has changed the state yet.
+A bookmark that is taken then names both states. A condition uses the earlier one, a wait uses the
+later one, and nothing is resumed from it.
 """
 
 import zlib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from dataclasses import astuple
 from itertools import accumulate, pairwise
 from reprlib import repr as brief
 from typing import NamedTuple
@@ -33,6 +39,7 @@ class _Stored(Struct, array_like=True):
     messages: int
     columns: list[list[int]]
     replica: str = ""
+    ahead: Sequence[tuple[int, int, int, int, int, int]] = ()
 
 
 _STORED = msgpack.Decoder(_Stored)
@@ -48,6 +55,7 @@ class Bookmark(NamedTuple):
         is_astride: a position lies beyond a cut, although the state may lack messages before the
             cuts. It then proves no condition [C1238].
         replica: the name of the replica that had the state, or "".
+        ahead: the boundaries that the state may have reached as well [C1700].
     """
 
     positions: list[Boundary]
@@ -55,6 +63,7 @@ class Bookmark(NamedTuple):
     messages: int
     is_astride: bool = False
     replica: str = ""
+    ahead: Sequence[Boundary] = ()
 
 
 def bookmark_of(
@@ -64,6 +73,7 @@ def bookmark_of(
     replica: str = "",
     *,
     is_astride: bool = False,
+    ahead: Iterable[Boundary] = (),
 ) -> str:
     """Return the bookmark for positions of different partitions.
 
@@ -82,7 +92,8 @@ def bookmark_of(
         [int(value - before) for before, value in pairwise((0, *column))]
         for column in zip(*sorted(rows), strict=True)
     ]
-    stored = msgpack.encode(_Stored(messages, columns, replica))
+    later = [(*astuple(at.origin or PartitionId(0)), at.seq, at.index, at.term) for at in ahead]
+    stored = msgpack.encode((messages, columns, replica, *([later] if later else ())))
     return _text_of(zlib.compress(stored, wbits=_RAW_DEFLATE))
 
 
@@ -129,6 +140,10 @@ def _decode(text: str) -> Bookmark:
         origin, last, (end_seq, end_index) = PartitionId(vcid, number, created), number, end
         found.positions.append(boundary_in(origin, seq, index, tick, seq - span, term))
         found.tombstones.append((end_seq, end_index))
-    if not found.positions:
+    if not found.positions or any(not 0 <= n < 1 << 63 for row in stored.ahead for n in row):
         raise ValueError(text)
-    return found
+    ahead = [
+        boundary_in(PartitionId(*origin), seq, index, -1, -1, term)
+        for *origin, seq, index, term in stored.ahead
+    ]
+    return found._replace(ahead=ahead)

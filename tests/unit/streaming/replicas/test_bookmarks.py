@@ -35,6 +35,10 @@ NAMED = (
     "b1.m-w7axID4yQtxknnGdhS9II_FzC8mXSW5dLF33qTWH9DBENqjjhc_v9z9"
     "sXVzdb7JylduD-J_eckzu-TGP8vK05NLErOAAATtSau"
 )
+STORED_AHEAD = (
+    "b1.m-I7axID4yQtxknnGdhS9II_FzC8mXSW5dLF33qTWH9DBENqjjhc_v9z9sXVzdb7JylduD-J_eckz"
+    "u-TGP8vmDhNiwGuEaiNjR0AL7gvAQ"
+)
 
 
 def whole(positions):
@@ -45,10 +49,15 @@ def test_a_stored_bookmark_stays_valid_and_any_damage_is_refused():
     for text in (STORED, f"\ufeff{STORED}\r\n", bookmark_of(PLACES[::-1], [(0, 0), (9, 1)], 77)):
         found = read_bookmark(text)
         assert whole(found.positions) == whole(PLACES)
-        assert found[1:] == ([(9, 1), (0, 0)], 77, False, "")
+        assert found[1:] == ([(9, 1), (0, 0)], 77, False, "", [])
     assert read_bookmark(STORED_ASTRIDE) == read_bookmark(STORED)._replace(is_astride=True)
     for text in (NAMED, bookmark_of(PLACES, [(9, 1)], 77, "search")):
         assert read_bookmark(text) == found._replace(replica="search")
+    ahead = read_bookmark(STORED_AHEAD).ahead
+    assert read_bookmark(STORED_AHEAD)._replace(ahead=[]) == found
+    assert [(one, one.term, one.origin) for one in ahead] == [
+        (wp.Position(1234, 6), 7, PLACES[0].origin)
+    ]
     places = range(len(STORED))
     damaged = [STORED[:at] + STORED[at + 1 :] for at in places] + [STORED[:at] for at in places]
     damaged += [STORED[:at] + "_" + STORED[at + 1 :] for at in places if STORED[at] != "_"]
@@ -66,6 +75,7 @@ def test_a_stored_bookmark_stays_valid_and_any_damage_is_refused():
         (-1, [[0]] * 10),
         (0, [[1 << 63]] * 10),
         "text",
+        (0, [[0]] * 10, "", [[1, 0, 0, -1, 0, 0]]),
         (0, [[1] * 200_000] * 10),
     ],
 )
@@ -145,3 +155,39 @@ async def test_wait_for_refuses_what_belongs_to_another_channel():
             for wrong in (stranger.bookmark, await db.client.broadcast(["other"], b""), [3], "7"):
                 with pytest.raises(wp.InvalidRequest):
                     await replica.wait_for(wrong)
+
+
+@on_virtual_time
+async def test_a_bookmark_from_the_middle_of_apply_is_safe_for_every_use():
+    """The state has the list already, but ``apply`` has not returned [C1700]."""
+    rows, has_changed, may_return = [], asyncio.Event(), asyncio.Event()
+
+    async def apply(messages):
+        rows.extend(messages)
+        has_changed.set()
+        await may_return.wait()
+
+    async with (
+        database(1) as db,
+        db.rows.replica(apply) as replica,
+        db.rows.replica((slow := Pausing()).apply) as other,
+        db.rows.producer() as producer,
+    ):
+        slow.running.clear()
+        written = await producer.send(b"a", key="k", unchanged_since=replica.bookmark)
+        await has_changed.wait()
+        bookmark = replica.bookmark
+        may_return.set()
+
+        with pytest.raises(wp.InvalidRequest, match=r"let apply store messages\.bookmark"):
+            await db.rows.replica(rows.extend, resume=bookmark)
+        with pytest.raises(wp.Conflict) as caught:
+            await producer.send(b"b", key="k", unchanged_since=bookmark)
+        assert caught.value.position == written
+        with pytest.raises(TimeoutError):
+            await other.wait_for(bookmark, timeout_s=1)
+        slow.running.set()
+        await other.wait_for(bookmark)
+
+        async with db.rows.replica(rows.extend, resume=replica.bookmark):
+            assert len(rows) == 1

@@ -1,8 +1,9 @@
 """Where a replica's state stands in its channel, and what the leaders say about such a place."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import NamedTuple
 
 from woodpecker.base.runtime.shared import SharedQuestions
 from woodpecker.base.runtime.waves import in_pool
@@ -12,6 +13,7 @@ from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout, origin_of
 from woodpecker.streaming.client.read.verdicts import error_of, verdicts
+from woodpecker.streaming.client.replicas.message_list import MessageList
 from woodpecker.streaming.client.replicas.ordered_reader import NOWHERE, OrderedReader, Step
 from woodpecker.streaming.core.bookmarks import bookmark_of
 from woodpecker.streaming.core.read.replica_order import End
@@ -67,6 +69,28 @@ class Awaited:
         return not self._behind
 
 
+class _Change(NamedTuple):
+    """A call of ``apply`` or ``load`` that the replica's positions do not include yet.
+
+    Attributes:
+        positions, messages, is_astride: describe the state before the call or, once it has returned,
+            after it.
+        ahead: where some partitions will stand afterwards. It is empty once the call has returned.
+    """
+
+    positions: Sequence[Boundary]
+    messages: int
+    is_astride: bool
+    ahead: Mapping[int, Boundary]
+
+    def finished(self, step: Step) -> _Change:
+        """Return the state after the step."""
+        ends = [*self.positions]
+        for at, end in step.moves.items():
+            ends[at] = max(ends[at], end)
+        return _Change(ends, self.messages + len(step.messages), step.is_astride, {})
+
+
 class ReplicaProgress:
     """The place of one replica's state. Partitions go by their index in the handle.
 
@@ -87,6 +111,7 @@ class ReplicaProgress:
         self.read_points = partial(SharedQuestions(env.runtime, self._ask_read_points), None)
         self._env = env
         self._lanes = lanes
+        self._change: _Change | None = None
         self._was_astride = False  # when the last reader was closed
         self._name = name or ""
         self._created_ticks: list[int] = []
@@ -126,14 +151,41 @@ class ReplicaProgress:
             self.read_points, {*skipped}, accepts_growth=accepts_growth, until=until,
         )  # fmt: skip
         self.positions, self.applied = self.reader.positions, dict(enumerate(positions))
-        self.count = count
+        self.count, self._change = count, None
 
-    def note_applied(self, step: Step) -> None:
-        """Count the messages of a step."""
+    def expect_load(self, places: Places) -> None:
+        """Note that the state may be that of a snapshot from now on [C1700]."""
+        self._change = self._now()._replace(ahead=dict(enumerate(self.positions_of(places))))
+
+    def to_apply(self, step: Step) -> Iterator[MessageList]:
+        """Yield a step's list, and publish its bookmark when the caller asks for the next.
+
+        The thread of ``apply`` does that directly after the call. The event loop learns of it too
+        late for another thread that was waiting for the user's lock.
+        """
+        before = self._now()
+        after = before.finished(step)
+        self._change = before._replace(ahead=step.moves)
+        yield MessageList.ending_at(
+            step.messages, partial(self._bookmark_of, after, self._tombstones)
+        )
+        self._change = after
+
+    def note_failed(self) -> None:
+        """Note that ``apply`` has raised, so its list does not count."""
+        self._change = None
+
+    def finish(self, step: Step) -> None:
+        """Move past a step whose messages, if it has any, are applied."""
+        assert self.reader is not None
+        self.reader.finish(step)
+        if not step.messages:
+            return
         self.count += len(step.messages)
         # A list of one partition may be followed by a stretch without messages.
         last = step.messages[-1].position.after()
         self.applied.update(step.moves if len(step.moves) > 1 else dict.fromkeys(step.moves, last))
+        self._change = None
 
     async def stop_reading(self) -> None:
         """Close the reader, and keep its positions."""
@@ -148,9 +200,23 @@ class ReplicaProgress:
     def _is_astride(self) -> bool:
         return self._was_astride if self.reader is None else self.reader.is_astride
 
+    def _now(self) -> _Change:
+        """Describe the state. Any thread may call this."""
+        while (change := self._change) is None:
+            count = self.count
+            now = _Change([*self.positions], count, self._is_astride, {})
+            # Otherwise a list was applied meanwhile, and the copy may have half of a barrier.
+            if self._change is None and self.count == count:
+                return now
+        return change
+
+    def boundaries(self) -> list[Boundary]:
+        """Return those below which the state has everything. Any thread may call this."""
+        return self.with_origins(self._now().positions)
+
     def bookmark(self) -> str:
-        """Return that of the state, or "" if there is none yet."""
-        return self.bookmark_after(Step([], {}, self._is_astride))() if self.positions else ""
+        """Return that of the state, or "" if there is none yet. Any thread may call this."""
+        return self._bookmark_of(self._now(), self._tombstones) if self.positions else ""
 
     def bookmark_in(self, number: int | None) -> str:
         """Return that of one partition if the state has it, or else that of all."""
@@ -160,18 +226,12 @@ class ReplicaProgress:
             [self.positions[number].of(self.origin(number))], is_astride=self._is_astride
         )
 
-    def bookmark_after(self, step: Step) -> Callable[[], str]:
-        """Return what computes the bookmark of the state after a step, at any later time."""
-        before, tombstones = [*self.positions], self._tombstones
-        count = self.count + len(step.messages)
-
-        def compute() -> str:
-            ends = (max(old, step.moves.get(at, old)) for at, old in enumerate(before))
-            return bookmark_of(
-                self.with_origins(ends), tombstones, count, self._name, is_astride=step.is_astride
-            )
-
-        return compute
+    def _bookmark_of(self, state: _Change, tombstones: Sequence[tuple[int, int]]) -> str:
+        ahead = (end if end.origin else end.of(self.origin(at)) for at, end in state.ahead.items())
+        return bookmark_of(
+            self.with_origins(state.positions), tombstones, state.messages, self._name,
+            is_astride=state.is_astride, ahead=ahead,
+        )  # fmt: skip
 
     def with_origins(self, positions: Iterable[Boundary]) -> list[Boundary]:
         """Return a position for each partition, as users get them."""

@@ -17,11 +17,10 @@ from woodpecker.log.rules.channel_snapshots import covers
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
-from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.read.catching_up import may_be_cut_off
 from woodpecker.streaming.client.replicas.message_list import MessageList, describe_list
 from woodpecker.streaming.client.replicas.options import ReplicaOptions
-from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader
+from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader, Step
 from woodpecker.streaming.client.replicas.progress import Awaited, Places, ReplicaProgress
 from woodpecker.streaming.client.replicas.reports import Reporter, node_name
 from woodpecker.streaming.client.replicas.saving import BUSY_STATE_S, Saver
@@ -30,7 +29,7 @@ from woodpecker.streaming.client.replicas.starting import Starter
 from woodpecker.streaming.client.replicas.transacting import Decide, State, Transactor
 from woodpecker.streaming.client.write.conditions import Reads
 from woodpecker.streaming.client.write.producer import Producer
-from woodpecker.streaming.core.bookmarks import positions_in
+from woodpecker.streaming.core.bookmarks import read_bookmark
 from woodpecker.streaming.core.replicas.records import MOST_TEXT_CHARS, SnapshotHead
 from woodpecker.streaming.core.values import Boundary, Position
 from woodpecker.streaming.requests.replicas import (
@@ -104,7 +103,7 @@ class ChannelReplica(BaseReplica):
     @property
     def positions(self) -> list[Boundary]:
         """A boundary for each partition. The state contains all messages below them."""
-        return self._progress.with_origins(self._progress.positions)
+        return self._progress.boundaries()
 
     @property
     def bookmark(self) -> str:
@@ -276,7 +275,8 @@ class ChannelReplica(BaseReplica):
     def _ends_of(self, written: Written) -> list[Boundary]:
         layout = self._layout
         if isinstance(written, str):
-            ends = positions_in(written)
+            bookmark = read_bookmark(written)
+            ends = [*bookmark.positions, *bookmark.ahead]
             own = [end for end in ends if layout.is_whole or end.partition == layout.first_number]
             return own or ends
         found: Sequence[object]
@@ -376,22 +376,21 @@ class ChannelReplica(BaseReplica):
             if step is None:
                 return None
             if step.messages:
-                messages = MessageList.ending_at(step.messages, progress.bookmark_after(step))
                 async with self._state_lock:
-                    await self._change_state(partial(self._apply, messages, step.messages))
-                progress.note_applied(step)
-            reader.finish(step)
+                    await self._change_state(partial(self._apply, step))
+            progress.finish(step)
             if step.messages and self._may_save:
                 self._saver.note_applied(step.messages[0].tick)
                 self._consider_saving()
             self._wake()
 
-    async def _apply(self, messages: MessageList, given: list[Message]) -> None:
-        """Call ``apply``, which may change its list, but not ``given``."""
+    async def _apply(self, step: Step) -> None:
+        """Call ``apply`` with a copy of a step's list, which it may change."""
         try:
-            await self._functions.apply_all((messages,))
+            await self._functions.apply_all(self._progress.to_apply(step))
         except Exception as error:
-            error.add_note(f"{self!r} was applying {describe_list(given, error)}")
+            self._progress.note_failed()
+            error.add_note(f"{self!r} was applying {describe_list(step.messages, error)}")
             raise
 
     async def _finish(self) -> None:

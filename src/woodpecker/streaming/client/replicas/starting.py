@@ -175,6 +175,12 @@ class Starter:
 
     async def _try_resume(self, points: Sequence[ReadPoint]) -> Gap | None:
         assert self._resume is not None
+        if self._resume.ahead:
+            raise InvalidRequest(
+                f"{self._state!r}: resume= is a replica.bookmark that was taken while apply or load "
+                "ran, so the state may or may not have its next messages. Start with an empty "
+                "state, and let apply store messages.bookmark together with its changes"
+            )
         places = await self._places_in(self._resume, "resume")
         error = self._progress.gap_in(await self._progress.verdicts(places))
         if isinstance(error, ForeignPosition):
@@ -288,6 +294,7 @@ class Starter:
         then = partial(self._begin, head.positions, head.messages, points, head)
         try:
             async with self._snapshots.fetch(head, named, streams=functions.loads_in_thread) as got:
+                self._progress.expect_load(head.positions)
                 return await self._state.load(named, got, then)
         except StaleMetadata:
             raise
