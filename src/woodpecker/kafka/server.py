@@ -14,6 +14,7 @@ from woodpecker.base.host.sockets import reset
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Kind, Scheduler
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.api.login import SeenTopics
@@ -109,9 +110,8 @@ class KafkaServer:
         self._identified: Sized = ()
         self._resuming = Counter[tuple[str, ...]]()
         self._unwatch: Callable[[], None] = lambda: None
-        self._closing_idle: asyncio.Task[None] | None = None
-        self._watching: asyncio.Task[None] | None = None
-        self._turning_away: asyncio.Task[None] | None = None
+        self._scope = Scope(runtime)
+        self._has_served = False
 
     async def listen(self, listeners: Sequence[Listener]) -> list[Listener]:
         """Bind the addresses without serving yet, and return the listeners with their real ports.
@@ -171,9 +171,10 @@ class KafkaServer:
             context.memory.limit_bytes, open_files_limit(), has_tls=self._tls is not None
         )
         self._unwatch = context.authorizer.watch(self._recheck_permissions)
-        self._closing_idle = self._runtime.spawn(self._close_idle(), "close idle Kafka connections")
-        self._watching = self._runtime.spawn(self._watch_producers(), "watch Kafka producers")
-        self._turning_away = self._runtime.spawn(self._turn_away(), "turn Kafka clients away")
+        self._has_served = True
+        self._scope.loop(self._close_idle, "close idle Kafka connections")
+        self._scope.loop(self._watch_producers, "watch Kafka producers")
+        self._scope.loop(self._turn_away, "turn Kafka clients away")
         self._acceptor.start(context.scheduler)
 
     def connect(self, listener: str) -> KafkaConnection:
@@ -308,7 +309,7 @@ class KafkaServer:
 
     async def dismiss_clients(self) -> None:
         """Stop listening, answer the requests that have begun, and close all connections."""
-        await cancel_and_wait(self._closing_idle, self._watching, self._turning_away)
+        await self._scope.close()
         await self._acceptor.close()
         await self._disconnect_all()
 
@@ -317,7 +318,7 @@ class KafkaServer:
         self._unwatch()
         await self.dismiss_clients()
         self._handshakes.thread.stop()
-        if self._closing_idle is not None:
+        if self._has_served:
             # Heartbeats leave this work running when it takes too long for them.
             await self._context.topic_matcher.close()
             await self._context.share_states.close()

@@ -18,7 +18,7 @@ from woodpecker.base.host.direct_http import open_directly
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import delay_ms
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Unavailable
 
 END_S = 12.0
@@ -68,6 +68,7 @@ class Child:
         self._process: asyncio.subprocess.Process | None = None
         self._word = Word()
         self._why_not = f"{title} is starting"
+        self._scope = Scope(runtime)
         self._watching: asyncio.Task[None] | None = None
 
     @property
@@ -101,11 +102,11 @@ class Child:
             word = await self._launch()
         if word.error:
             raise Unavailable(f"{self.title} does not start: {word.error}")
-        self._watching = self._runtime.spawn(self._watch(), f"watch {self.title}")
+        self._watching = self._scope.loop(self._watch, f"watch {self.title}")
 
     async def ask_to_stop(self) -> None:
         """Tell the child to finish its work and exit, without waiting for that."""
-        await cancel_and_wait(self._watching)
+        await self._scope.clear()
         self._why_not = f"{self.title} has ended"
         pipe = None if self._process is None or self.pid is None else self._process.stdin
         if pipe is not None and not pipe.is_closing():

@@ -24,8 +24,8 @@ from woodpecker.app.store.marker import store_race_result
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.security.credentials import Access
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.client import Client
@@ -199,14 +199,11 @@ class Process[Facts]:
 
     async def run(self, stop: asyncio.Event) -> None:
         """Serve until ``stop`` is set. If a role fails, raise its error."""
-        stopping = self.runtime.spawn(stop.wait(), "wait for a signal")
-        stopping.add_done_callback(lambda _: self._ended.set())
-        measuring = self.runtime.spawn(measure_loop_lag(self.runtime, self.observer), "loop lag")
-        try:
+        async with Scope(self.runtime) as scope:
+            stopping = scope.background(stop.wait(), "wait for a signal")
+            stopping.add_done_callback(lambda _: self._ended.set())
+            scope.loop(partial(measure_loop_lag, self.runtime, self.observer), "loop lag")
             await self._ended.wait()
-        finally:
-            stopping.cancel()
-            measuring.cancel()
         if self.error is not None:
             raise self.error
 
@@ -222,6 +219,16 @@ class Process[Facts]:
 
     # --- for roles ---
 
+    def new_scope(self) -> Scope:
+        """Return a scope that is closed before all earlier parts, and whose failure ends the process."""
+
+        def on_failure(error: Exception) -> None:
+            self.fail(Unavailable(f"{self.base.title} stops after an internal error: {error!r}"))
+
+        scope = Scope(self.runtime, on_failure=on_failure)
+        self.parts.push_async_callback(scope.close)
+        return scope
+
     async def store(self) -> Client:
         """Return the open store client that all roles share, waiting while it is unreachable.
 
@@ -233,10 +240,8 @@ class Process[Facts]:
             await self.patiently(lambda: check_for_server(self.base.store, self.base.metadata))
             await self._race(self._store)
             if self.base.http is not None:
-                watching = self._backups.watch(self._store.environment.catalog.store)
-                self.parts.push_async_callback(
-                    cancel_and_wait, self.runtime.spawn(watching, "age of the last backup")
-                )
+                watch = partial(self._backups.watch, self._store.environment.catalog.store)
+                self.new_scope().loop(watch, "age of the last backup")
         return self._store
 
     async def _race(self, store: Client) -> None:
@@ -253,8 +258,7 @@ class Process[Facts]:
                             )
                     self.fail(InvalidRequest(fault))
 
-        racing = self.runtime.spawn(race(), "race of conditional writes")
-        self.parts.push_async_callback(cancel_and_wait, racing)
+        racing = self.new_scope().background(race(), "race of conditional writes")
         with suppress(TimeoutError):
             await asyncio.wait_for(share_of(racing), RACE_WAIT_S)
         if self.error is not None:

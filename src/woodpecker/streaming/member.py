@@ -1,13 +1,13 @@
 """Assembles one member of a streaming service from its roles."""
 
-import asyncio
 import contextlib
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Scheduler
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.log.client import Client
@@ -127,7 +127,7 @@ class Member:
         self._audit_log = AuditLog(client, env.runtime, roles.node or f"coordinator@{address}")
         self.authorizer.on_event = self._audit_log.add
         self.stamps, self._runtime = stamps_of(env), env.runtime
-        self._following: list[asyncio.Task[None]] = []
+        self._scope = Scope(self._runtime)
         self.notes = ServiceNotes(records, self.stamps, env.runtime)
         self._pending_notes = env.levels.of(Gauge.PENDING_NOTES)
         self.access = AccessRecords(records, env.runtime, self.notes)
@@ -247,10 +247,10 @@ class Member:
             await self.node.register()
         if self.coordinator is not None:
             self.coordinator.start()
-        self._following = [
-            self._runtime.spawn(self.stamps.follow(), "follow the stamps"),
-            self._runtime.spawn(self.notes.follow(self._pending_notes), "keep the service's notes"),
-        ]
+        self._scope.loop(self.stamps.follow, "follow the stamps")
+        self._scope.loop(
+            partial(self.notes.follow, self._pending_notes), "keep the service's notes"
+        )
 
     async def stop(self) -> None:
         """Shut down cleanly, so that nobody has to wait for this member to time out.
@@ -260,7 +260,7 @@ class Member:
         if self.node is not None:
             self.node.refuse_assignments()
         try:
-            await cancel_and_wait(*self._following)
+            await self._scope.clear()
             if self.coordinator is not None:
                 await self.coordinator.stop()
             if self.node is not None:

@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import TaskStopped, result_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.log.metadata.base import MetadataStore
 from woodpecker.log.metadata.proofs import is_same_store
@@ -94,9 +94,9 @@ class ProvenDialer:
         self._store = store
         self._runtime = runtime
         self._proven: set[str] = set()
+        self._scope = Scope(runtime)
         self._asking: dict[str, asyncio.Task[Refused | None]] = {}
         self._timed_out: deque[str] = deque(maxlen=REMEMBERED_TIMEOUTS)
-        self._has_ended = False
         self.unanswered: dict[str, float] = {}
 
     def endpoint(self, address: str) -> Endpoint:
@@ -110,8 +110,7 @@ class ProvenDialer:
 
     async def end(self) -> None:
         """Ask nothing more; whoever would need an answer is refused."""
-        self._has_ended = True
-        await cancel_and_wait(*self._asking.values())
+        await self._scope.close()
 
     async def check(self, endpoint: Endpoint) -> None:
         """Raises: Refused: UNAVAILABLE: it has another store, or does not answer.
@@ -121,11 +120,11 @@ class ProvenDialer:
         address = endpoint.address
         if address == self._here or address in self._proven:
             return
-        if self._has_ended:
+        if self._scope.is_closed:
             raise _ended(address)
         task = self._asking.get(address)
         if task is None:
-            task = self._runtime.spawn(self._ask(endpoint), f"which store has {address}")
+            task = self._scope.task(self._ask(endpoint), f"which store has {address}")
             self._asking[address] = task
             task.add_done_callback(lambda _: self._asking.pop(address))
         try:

@@ -24,9 +24,12 @@ class Scope:
     - ``call`` raises it to the caller.
 
     Errors are logged through the event loop's exception handler, so they appear even if logging is
-    not set up, and they fail a simulation. Unlike ``asyncio.TaskGroup``, a scope lets the other
-    tasks continue. It iterates over its tasks, and cancels them, in the order of their start, so
-    that a simulated run can be repeated. ``async with`` closes it at the end of the block.
+    not set up, and they fail a simulation. ``Closed`` is not logged and also ends a loop, because a
+    program may close a client before its handles.
+
+    Unlike ``asyncio.TaskGroup``, a scope lets the other tasks continue after an error. It iterates
+    over its tasks, and cancels them, in the order of their start, so that a simulated run can be
+    repeated. ``async with`` closes it at the end of the block.
 
     Args:
         owner: the subject of the sentence "... is closed".
@@ -47,6 +50,9 @@ class Scope:
         self._on_failure = on_failure
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self.is_closed = False
+
+    def __len__(self) -> int:
+        return len(self._tasks)
 
     def __iter__(self) -> Iterator[asyncio.Task[Any]]:
         return iter(self._tasks)
@@ -94,7 +100,7 @@ class Scope:
 
     def cancel(self) -> None:
         """Refuse new tasks and cancel the others, where the owner cannot wait for their end."""
-        self.is_closed = True
+        self.is_closed, self._on_failure = True, None
         for task in self._tasks:
             task.cancel()
 
@@ -103,7 +109,7 @@ class Scope:
 
         One of the tasks may call this, and then continues. Without tasks, it does not yield.
         """
-        self.is_closed = True
+        self.is_closed, self._on_failure = True, None
         await self.clear()
 
     async def clear(self) -> None:
@@ -122,7 +128,7 @@ class Scope:
                 return
             # A cancellation that is not this task's own came from something that it awaited.
             except (Exception, asyncio.CancelledError) as error:
-                if self.is_closed or _is_cancelling():
+                if self.is_closed or _is_cancelling() or isinstance(error, Closed):
                     raise
                 _report(f'Woodpecker\'s task "{name}" failed, and will start again', error)
             backoff = backoff or Backoff(
@@ -137,8 +143,9 @@ class Scope:
         # The cleanup of a cancelled task may find a store or a peer gone.
         if task.cancelling() and isinstance(error, WoodpeckerError):
             return
-        _report(f'Woodpecker\'s task "{task.get_name()}" failed', error)
-        if self._on_failure is not None and not self.is_closed:
+        if not isinstance(error, Closed):
+            _report(f'Woodpecker\'s task "{task.get_name()}" failed', error)
+        if self._on_failure is not None:
             self._on_failure(error)
 
 

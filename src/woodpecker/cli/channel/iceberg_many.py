@@ -3,10 +3,11 @@
 import asyncio
 import re
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from woodpecker.base.runtime.retry import Backoff
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.cli.common.exits import in_shell_words
 from woodpecker.cli.common.output import counted, warn
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
@@ -64,18 +65,19 @@ async def keep_copying(client: StreamingClient, selection: Selection, copy: Copy
     names = await client.list_channels()
     for pattern in selection.unmatched(names):
         warn(f"no channel matches {pattern!r} yet")
+    scope = Scope(runtime)
     try:
         while True:
             for name in names:
                 if name in selection and name not in sinks:
-                    sinks[name] = runtime.spawn(restart(name), f"sink of {name}")
+                    sinks[name] = scope.loop(partial(restart, name), f"sink of {name}")
             await runtime.sleep_ms(LIST_EVERY_S * 1000)
             try:
                 names = await client.list_channels()
             except Unavailable as error:
                 warn(f"cannot look for new channels: {error}")
     finally:
-        await cancel_and_wait(*sinks.values())
+        await scope.close()
 
 
 async def _failure_of(copy: Copy, name: str) -> Exception | None:

@@ -11,7 +11,7 @@ from typing import Any, BinaryIO
 from woodpecker.app.positions import ParsedPosition, end_of, start_of
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.cli.channel.records import line_of
 from woodpecker.cli.common.formats import Shape
 from woodpecker.cli.common.output import warn
@@ -221,11 +221,9 @@ async def _explaining_a_wait(runtime: Runtime, channel: Channel) -> AsyncIterato
                     warn(f"messages of {part.name} wait for an open Kafka transaction: {ADVICE}")
                     return
 
-    task = runtime.spawn(explain(), "look for open transactions")
-    try:
+    async with Scope(runtime) as scope:
+        scope.background(explain(), "look for open transactions")
         yield
-    finally:
-        await cancel_and_wait(task)
 
 
 async def copy_out(client: StreamingClient, request: ConsumeOptions, out: BinaryIO) -> None:

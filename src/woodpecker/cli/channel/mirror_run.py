@@ -3,11 +3,12 @@
 import sys
 from collections.abc import Sequence
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.cli.channel.mirror_source import open_acls, open_link, remember
 from woodpecker.cli.common.output import bytes_text, counted, warn
@@ -101,11 +102,12 @@ class MirrorRun:
             gaps_in=self.gaps_in,
             copy_acls=acls.copy if acls else None,
         )
-        reporting = link.runtime.spawn(self._report(copier, link.runtime), "mirror progress")
+        scope = Scope(link.runtime)
+        scope.loop(partial(self._report, copier, link.runtime), "mirror progress")
         try:
             await copier.run(once=self.once)
         finally:
-            await cancel_and_wait(reporting)
+            await scope.close()
             self._print(copier.progress, 0)
 
     def _unmatched(self, topics: list[PlannedTopic]) -> list[str]:

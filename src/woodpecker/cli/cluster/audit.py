@@ -139,11 +139,13 @@ async def _new_events(
     """Follow each log, because reading them all again and again would be expensive on a bucket."""
     import asyncio
 
-    from woodpecker.base.runtime.tasks import cancel_and_wait
+    from woodpecker.base.runtime.scope import Scope
     from woodpecker.streaming.auth.audit import PREFIX
 
     runtime, followers = client.environment.runtime, dict[str, asyncio.Task[None]]()
     found: asyncio.Queue[Event | Exception] = asyncio.Queue(QUEUED_EVENTS)
+
+    scope = Scope(runtime)
 
     async def copy(name: str) -> None:
         try:
@@ -156,7 +158,7 @@ async def _new_events(
         while True:
             for name in await client.list_logs(PREFIX):
                 if name not in followers or followers[name].done():
-                    followers[name] = runtime.spawn(copy(name), f"follow {name}")
+                    followers[name] = scope.background(copy(name), f"follow {name}")
             until_ms = runtime.monotonic_ms() + LIST_MS
             while (left_ms := until_ms - runtime.monotonic_ms()) > 0:
                 try:
@@ -167,7 +169,7 @@ async def _new_events(
                     raise event
                 yield event
     finally:
-        await cancel_and_wait(*followers.values())
+        await scope.close()
 
 
 async def is_audited(session: Session, client: Client) -> bool:

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import both, in_pool, together
 from woodpecker.cli.cluster import journal_nodes, stream_nodes
 from woodpecker.cli.common.session import Session
@@ -139,8 +139,8 @@ async def take(session: Session, client: Client, *, is_hurried: bool = False) ->
         pchannels = await stream_nodes.pchannels(client)
         return pchannels, await manifests_of(client, [record.log for record in pchannels])
 
-    surveying = client.environment.runtime.spawn(survey_store(client), "survey the store")
-    try:
+    async with Scope(client.environment.runtime) as scope:
+        surveying = scope.task(survey_store(client), "survey the store")
         (service, journals), ((pchannels, manifests), backup) = await both(
             both(
                 _ask_service(session, client, surveying, deadline),
@@ -149,8 +149,6 @@ async def take(session: Session, client: Client, *, is_hurried: bool = False) ->
             both(logs(), load_last_backup(store)),
         )
         survey = with_members(await surveying, service.records, own_prefixes(session))
-    finally:
-        await cancel_and_wait(surveying)
     return StatusSnapshot(
         cluster=_cluster(client, service, journals, pchannels),
         manifests=manifests,
@@ -230,6 +228,7 @@ async def _ask_service(
     from woodpecker.streaming.store_proof import of_other_stores
 
     env, proofs = client.environment, list[asyncio.Task[set[str]]]()
+    scope = Scope(env.runtime)
     records, access = await both(
         stream_nodes.records(client), access_from_store(client, session.access)
     )
@@ -252,18 +251,16 @@ async def _ask_service(
         async def ask(record: NodeRecord) -> dict[str, Any]:
             facts = await stream_nodes.facts_of(record, dialer)
             if dialer is not None and facts["answers"]:
-                proofs.append(env.runtime.spawn(prove(dialer, record), f"prove {record.node}"))
+                proofs.append(scope.task(prove(dialer, record), f"prove {record.node}"))
             return facts
 
         async def prove(dialer: Dialer, record: NodeRecord) -> set[str]:
             proving = of_other_stores(dialer, env.catalog.store, [record.address])
             return await deadline.run(SAME_STORE, proving, set())
 
-        try:
+        async with scope:
             found = await ask_all(await together(ask, records))
             others = {address for proof in proofs for address in await proof}
-        finally:
-            await cancel_and_wait(*proofs)
     if not others:
         return found
     # What they have said is about the other store.

@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 from typing import Any, Protocol
 
 from woodpecker.base.host.allocator import keep_freed_memory
@@ -15,7 +16,7 @@ from woodpecker.base.host.machine import raise_open_files_limit
 from woodpecker.base.host.memory import available_bytes
 from woodpecker.base.host.system import handling_stop_signals
 from woodpecker.base.runtime.runtime import SystemRuntime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.thread_starts import PatientExecutor, try_to_start
 from woodpecker.base.text import one_line, visible
 from woodpecker.cli.common.exits import INTERNAL
@@ -95,11 +96,9 @@ async def _serve[Facts](
 
 async def _run[Facts](server: Server[Facts], stop: asyncio.Event) -> None:
     runtime = SystemRuntime()
-    collecting = runtime.spawn(collect_garbage(runtime), "collect garbage")
-    try:
+    async with Scope(runtime) as scope:
+        scope.loop(partial(collect_garbage, runtime), "collect garbage")
         await server.run(stop)
-    finally:
-        await cancel_and_wait(collecting)
 
 
 def _end_for_sure() -> None:
@@ -163,15 +162,14 @@ async def done_before(stop: asyncio.Event, work: Coroutine[Any, Any, None]) -> b
     Returns: whether it came to its end. Raises: what ``work`` raises.
     """
     runtime = SystemRuntime()
-    working = runtime.spawn(work, "work until stopped")
-    stopping = runtime.spawn(stop.wait(), "wait for a signal")
-    stopping.add_done_callback(lambda _: working.cancel())
-    try:
-        await working
-    except asyncio.CancelledError:
-        if not stop.is_set():
-            raise
-        return False
-    finally:
-        await cancel_and_wait(working, stopping)
+    async with Scope(runtime) as scope:
+        working = scope.task(work, "work until stopped")
+        stopping = scope.background(stop.wait(), "wait for a signal")
+        stopping.add_done_callback(lambda _: working.cancel())
+        try:
+            await working
+        except asyncio.CancelledError:
+            if not stop.is_set():
+                raise
+            return False
     return True

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.cli.common.session import Session, run
 
 if TYPE_CHECKING:
@@ -122,16 +123,15 @@ async def _telling[T](work: Awaitable[T], routing: Routing, *, is_named: bool) -
                 print(f"woodpecker: still trying: {now}", file=sys.stderr)
 
     limit = asyncio.timeout(None)
-    telling = runtime.spawn(tell(), "tell what keeps the command waiting")
-    try:
-        async with limit:
-            return await work
-    except TimeoutError:
-        if not limit.expired():
-            raise
-        raise Unavailable(f"{routing.trouble}{ADVICE}") from None
-    finally:
-        telling.cancel()
+    async with Scope(runtime) as scope:
+        scope.background(tell(), "tell what keeps the command waiting")
+        try:
+            async with limit:
+                return await work
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise Unavailable(f"{routing.trouble}{ADVICE}") from None
 
 
 async def way_to_service(session: Session) -> tuple[list[str], Access]:

@@ -1,11 +1,12 @@
 """Notifies systemd of readiness, liveness and shutdown (sd_notify(3))."""
 
-import asyncio
 import os
 import socket
 from contextlib import suppress
+from functools import partial
 
 from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.scope import Scope
 
 
 class Supervisor:
@@ -16,21 +17,18 @@ class Supervisor:
 
     def __init__(self) -> None:
         self._address = os.environ.get("NOTIFY_SOCKET", "")
-        self._watching: asyncio.Task[None] | None = None
+        self._scope = Scope(SystemRuntime())
 
     def ready(self) -> None:
         """It serves. From now on the watchdog is fed, if there is one."""
         self._tell("READY=1")
         watchdog_us = os.environ.get("WATCHDOG_USEC", "")
-        if self._address and watchdog_us.isdigit() and self._watching is None:
-            self._watching = SystemRuntime().spawn(
-                self._feed(int(watchdog_us)), "feed the watchdog"
-            )
+        if self._address and watchdog_us.isdigit() and not self._scope:
+            self._scope.loop(partial(self._feed, int(watchdog_us)), "feed the watchdog")
 
     def ends(self) -> None:
         """Its end has begun, and may take some seconds."""
-        if self._watching is not None:
-            self._watching.cancel()
+        self._scope.cancel()
         self._tell("STOPPING=1")
 
     async def _feed(self, watchdog_us: int) -> None:

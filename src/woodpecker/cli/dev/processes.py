@@ -15,6 +15,7 @@ from woodpecker.base.host.children import signal_when_orphaned
 from woodpecker.base.host.direct_http import open_directly
 from woodpecker.base.host.permissions import DIRECTORY_MODE
 from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
 from woodpecker.cli.dev.layout import Program
 from woodpecker.errors import Unavailable
@@ -36,7 +37,7 @@ class Child:
     def __init__(self, program: Program, process: asyncio.subprocess.Process) -> None:
         self.program = program
         self._process = process
-        self._watch = SystemRuntime().spawn(process.wait(), f"watch {program.name}")
+        self._watch = Scope(SystemRuntime()).task(process.wait(), f"watch {program.name}")
 
     @classmethod
     async def start(cls, program: Program, directory: Path) -> Child:

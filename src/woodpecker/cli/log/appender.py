@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
 from woodpecker.cli.common.cutting import Entries, cut_texts, make_cutter
 from woodpecker.cli.common.feed import Feed
@@ -70,6 +71,7 @@ class InputAppender:
         self._runtime = SystemRuntime()
         self._next_sequence = 0
         self._known = writer.next_sequence if by_session else None
+        self._scope = Scope(self._runtime)
         self._in_flight: deque[asyncio.Task[range]] = deque()
         self._first: int | None = None
         self._last: int | None = None
@@ -95,7 +97,7 @@ class InputAppender:
         while len(self._in_flight) >= IN_FLIGHT:
             await self._settle_one()
         work = self._append(entries, sequence)
-        self._in_flight.append(self._runtime.spawn(work, "append"))
+        self._in_flight.append(self._scope.task(work, "append"))
         await asyncio.sleep(0)  # noqa: TID251  it takes its seqs before the next one does
 
     async def _append(self, entries: Entries, sequence: int | None) -> range:

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.refusals import RETRIABLE, refused
 from woodpecker.kafka.batches import BatchOutcome, Connection, NewBatch
@@ -85,7 +85,7 @@ class BatchAppender:
         self._is_waiting = False  # for room, after which a task writes what is gathered
         self._full_since_ms: float | None = None
         self._spared_bytes = int(leader.settings.queue_bytes * SPARED_SHARE)
-        self._tasks = TaskSet(leader.runtime)
+        self._scope = Scope(leader.runtime, on_failure=leader.sequencer.end_after_bug)
 
     def put(self, sent: Sent) -> None:
         """Append a batch after all earlier ones."""
@@ -131,7 +131,7 @@ class BatchAppender:
         self._spawn(write(), "Kafka batches wait for room")
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        self._tasks.spawn(work, f"{self._leader.name}: {name}")
+        self._scope.background(work, f"{self._leader.name}: {name}")
 
     # --- steps that never await ---
 

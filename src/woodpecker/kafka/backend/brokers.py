@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import SharedQuestions
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.kafka.topics.values import BrokerAddress
 from woodpecker.streaming.client.connection.calls import ask_coordinator
@@ -75,7 +75,7 @@ class BrokerList:
         self._wanted = asyncio.Event()
         self._refreshed = asyncio.Event()
         self._patient_until_ms: float | None = None  # set while requests wait for a refresh
-        self._task: asyncio.Task[None] | None = None
+        self._scope = Scope(env.runtime)
 
     @property
     def cluster_id(self) -> str:
@@ -125,7 +125,7 @@ class BrokerList:
 
     def start(self) -> None:
         """Start tracking which members are alive."""
-        self._task = self._env.runtime.spawn(self._follow(), "kafka brokers")
+        self._scope.loop(self._follow, "kafka brokers")
         self._env.routing.watch(self._wanted.set)
 
     async def wait_until_listed(self, incarnation: str) -> None:
@@ -153,7 +153,7 @@ class BrokerList:
 
     async def close(self) -> None:
         """Stop the background refresh."""
-        await cancel_and_wait(self._task)
+        await self._scope.close()
 
     async def all(self, listener: str) -> Sequence[BrokerAddress]:
         """Return the live brokers with their addresses for the named listener."""

@@ -1,8 +1,10 @@
 """Finds partitions by topic name and index."""
 
 from collections.abc import Callable
+from functools import partial
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender
 from woodpecker.kafka.backend.backfill import count_older
@@ -34,8 +36,11 @@ class _Led:
         self.log = LogState(leader)
         self.partitions: dict[int, LedPartition] = {}
         leader.starts.watchers.append(self._follow_start)
-        leader.runtime.spawn(self._watch(on_end), f"Kafka's readers of {leader.name}")
-        self._older = leader.runtime.spawn(count_older(leader), f"older offsets of {leader.name}")
+        self._scope = Scope(leader.runtime, on_failure=leader.sequencer.end_after_bug)
+        self._scope.background(self._watch(on_end), f"Kafka's readers of {leader.name}")
+        self._older = self._scope.loop(
+            partial(count_older, leader), f"older offsets of {leader.name}"
+        )
         self._older.add_done_callback(lambda _: self.log.note_change())
 
     def _follow_start(self, vcid: int) -> None:

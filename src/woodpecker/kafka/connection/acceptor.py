@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Kind, Scheduler
-from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.kafka.connection.arrivals import Arrival, Arrivals
 
 # A client that finds the backlog full tries again only after seconds. Linux allows 4,096 by default.
@@ -57,7 +57,7 @@ class Acceptor:
         self._closed: list[_Closed] = []  # by ``refuse``
         self._timers: dict[socket.socket, asyncio.TimerHandle] = {}
         self._scheduler = Scheduler()
-        self._attaching = TaskSet(runtime)
+        self._attaching = Scope(runtime)
         self._unattached = 0
         self._quiet_until_ms = -float("inf")
 
@@ -175,7 +175,9 @@ class Acceptor:
         self._is_in_line = False
         if (arrival := self.arrivals.take(self._runtime.monotonic_ms())) is not None:
             self._unattached += 1
-            self._attaching.spawn(self._attach(arrival.sock, arrival.listener), "admit a client")
+            self._attaching.background(
+                self._attach(arrival.sock, arrival.listener), "admit a client"
+            )
             self._scheduler.charge(Kind.CONNECT, ADMIT_US)
             self._line_up()
 

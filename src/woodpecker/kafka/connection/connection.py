@@ -17,6 +17,7 @@ from woodpecker.base.host.sockets import has_hung_up, keep_alive, read_rest, res
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Account, Kind, Scheduler
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.kafka.connection.frame_reader import BUFFER_BYTES, Call, FrameReader
 from woodpecker.kafka.connection.limit_log import LimitLog
 from woodpecker.kafka.connection.produce_calls import Envelope, ProduceCall
@@ -151,6 +152,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._waiting: deque[Call | ProduceCall] = deque()
         self._started: deque[Call | ProduceCall] = deque()  # until their responses are sent
         self._current: Call | ProduceCall | None = None  # the last of those, while it is handled
+        self._scope = Scope(shared.runtime)
         self._handler: asyncio.Task[None] | None = None
         self._held = 0
         self._turn_us = TURN_US  # what is left of its turn
@@ -333,7 +335,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_in_line, self._turn_us = False, TURN_US
         try:
             if self._handler is None and (call := self._start_ready()) is not None:
-                self._handler = self._shared.runtime.spawn(self._handle(call), "kafka serve")
+                self._handler = self._scope.background(self._handle(call), "kafka serve")
         except Exception as bug:  # noqa: BLE001  a bug closes only this connection
             self._fail(bug)
         self._end_turn()

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.kafka.backend.groups import LedGroupLog, LedGroups
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.group_coordinator.held_heartbeats import HeldHeartbeats
@@ -105,6 +105,7 @@ class RunningGroup:
         self._calls: dict[int, asyncio.Future[Outcome]] = {}
         self._numbers = itertools.count(1)
         self._more = asyncio.Event()
+        self._scope = Scope(runtime)
         self._task: asyncio.Task[None] | None = None
         self._ended: KafkaRefusal | None = None
         self._connections: dict[str, HeldHeartbeats] = {}  # by member
@@ -272,7 +273,7 @@ class RunningGroup:
     def _wake(self) -> None:
         self._more.set()
         if self._task is None or self._task.done():
-            self._task = self._runtime.spawn(self._live(), f"kafka group {self.name}")
+            self._task = self._scope.loop(self._live, f"kafka group {self.name}")
 
     async def _live(self) -> None:
         try:
@@ -426,7 +427,7 @@ class GroupCoordinator:
         self._groups = groups
         self._settings = settings
         self._homes: dict[LedGroupLog, dict[str, RunningGroup]] = {}
-        self._tasks = TaskSet(runtime)
+        self._scope = Scope(runtime)
         self._sweep_at = SWEEP_COUNT
         self._unwatch: Callable[[], None] = lambda: None
 
@@ -437,8 +438,7 @@ class GroupCoordinator:
     async def close(self) -> None:
         """Stop all groups and fail their waiting requests."""
         self._unwatch()
-        for task in self._tasks:
-            task.cancel()
+        self._scope.cancel()
         for home in list(self._homes):
             self._end(home)
 
@@ -482,7 +482,7 @@ class GroupCoordinator:
         for name, stored in home.consumer_groups.items():
             if stored.members:
                 self.find(name)
-        self._tasks.spawn(self._until_ended(home), "kafka groups' home")
+        self._scope.background(self._until_ended(home), "kafka groups' home")
 
     async def _until_ended(self, home: LedGroupLog) -> None:
         await home.ended()

@@ -8,6 +8,7 @@ from weakref import WeakKeyDictionary
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.kafka.backend.groups import LedGroupLog
@@ -42,7 +43,7 @@ class ShareState:
         running: The unfinished tasks of all openings, also of those that were forgotten.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, runtime: Runtime) -> None:
         self.lock = asyncio.Lock()
         self.members: dict[str, GroupMember] = {}
         self.has_had_members = False
@@ -50,7 +51,7 @@ class ShareState:
         self.session_ms = 0
         self.held_until: dict[str, Callable[[float], float]] = {}
         self.openings: dict[str, _Opening] = {}
-        self.running: dict[asyncio.Task[KafkaRefusal | None], None] = {}
+        self.running = Scope(runtime)
         self._due_ms = math.inf  # no session ends before this
 
     def renew(self, member: str, now_ms: float, session_ms: int) -> None:
@@ -99,7 +100,7 @@ class ShareStates:
                 for key in states.keys() - log.share_groups.keys():
                     if not states[key].lock.locked():
                         del states[key]
-            states[name] = ShareState()
+            states[name] = ShareState(log.leader.runtime)
         return states[name]
 
     async def close(self) -> None:
@@ -187,9 +188,7 @@ class RunningShareGroup:
             and stored.partitions >= partitions
         )
         if known is None or not is_current or now_ms >= known.started_ms + REOPEN_MS:
-            task = self._runtime.spawn(self._try_to_open(topic), f"queues of group {self.name}")
-            self.state.running[task] = None
-            task.add_done_callback(self.state.running.pop)
+            task = self.state.running.task(self._try_to_open(topic), f"queues of group {self.name}")
             known = self.state.openings[name] = _Opening(task, now_ms)
         return known
 

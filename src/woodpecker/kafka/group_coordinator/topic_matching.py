@@ -6,8 +6,8 @@ from functools import lru_cache
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.kafka.backend.topics import Topics
 from woodpecker.kafka.groups.locality import LeaderZones, TopicZones
 from woodpecker.kafka.topics.values import Topic
@@ -84,6 +84,7 @@ class TopicMatcher:
     """Lets members with the same subscription share their lookups. All connections share one."""
 
     def __init__(self) -> None:
+        self._scope: Scope | None = None  # the first lookup brings the runtime
         self._lookups: dict[tuple[tuple[str, ...], str], _Lookup] = {}
         self._sweep_ms = 0.0
 
@@ -111,7 +112,9 @@ class TopicMatcher:
             self._lookups = {k: v for k, v in self._lookups.items() if not v.is_expired(now_ms)}
         known = self._lookups.get((names, pattern))
         if known is None or known.is_expired(now_ms) or (is_new and known.task.done()):
-            task = runtime.spawn(_look_up(names, pattern, topics), "kafka subscribed topics")
+            if self._scope is None:
+                self._scope = Scope(runtime)
+            task = self._scope.task(_look_up(names, pattern, topics), "kafka subscribed topics")
             known = self._lookups[names, pattern] = _Lookup(task, now_ms)
         found = await share_of(known.task)
         if isinstance(found, KafkaRefusal):
@@ -141,7 +144,8 @@ class TopicMatcher:
 
     async def close(self) -> None:
         """Cancel the lookups that are still running."""
-        await cancel_and_wait(*(lookup.task for lookup in self._lookups.values()))
+        if self._scope is not None:
+            await self._scope.clear()
 
 
 async def _look_up(names: tuple[str, ...], pattern: str, topics: Topics) -> _Found | KafkaRefusal:

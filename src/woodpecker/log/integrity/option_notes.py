@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 
 from woodpecker.base.runtime.retry import with_retries
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Conflict, Corrupt, NotFound, OutcomeUnknown, WoodpeckerError
 from woodpecker.log.formats import keys, notes
 from woodpecker.log.formats.records import Serial, encode_serial
@@ -145,6 +145,7 @@ class PendingNotes:
         self._env = env
         self._observer = observer
         self._logs: dict[str, Manifest] = {}
+        self._scope = Scope(env.runtime)
         self._task: asyncio.Task[None] | None = None
         self._level = levels.of(Gauge.PENDING_NOTES)
         self._level.add(self._logs.__len__)
@@ -167,12 +168,12 @@ class PendingNotes:
                 "until %s accepts writes, a repair could not recover the name and options of log %s",
                 self._env.url, log.name,
             )  # fmt: skip
-            self._task = self._env.runtime.spawn(self._retry(), "woodpecker notes")
+            self._task = self._scope.loop(self._retry, "woodpecker notes")
 
     async def close(self) -> None:
         """Make a last brief attempt, and leave the rest to the next sweep."""
         if self._task is not None:
-            await cancel_and_wait(self._task)
+            await self._scope.close()
             with suppress(TimeoutError):
                 async with asyncio.timeout(BUCKET_S):
                     await self._flush()

@@ -9,10 +9,11 @@ import heapq
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import delay_ms
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Conflict, Fenced, NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats.compression import Buffer
@@ -119,21 +120,17 @@ class NodeMaintenance:
         self._is_draining = False
         self._is_hurried = False
         self._wake = asyncio.Event()
-        self._noting: asyncio.Task[None] | None = None
-        self._task: asyncio.Task[None] | None = None
+        self._scope = Scope(env.runtime)
 
     def start(self) -> None:
         """Start the maintenance loop."""
-        self._task = self._env.runtime.spawn(self._run(), "keeper")
-        self._noting = self._env.runtime.spawn(note_journals_patiently(self._env), "note journals")
+        self._scope.loop(self._run, "keeper")
+        self._scope.loop(partial(note_journals_patiently, self._env), "note journals")
         self._silence.start()
 
     async def stop(self) -> None:
         """Stop at once. Unfinished work is done by another replica or after the next start."""
-        await cancel_and_wait(
-            self._task, self._noting, *self._looking.values(), *self._working.values()
-        )
-        self._task = None
+        await self._scope.clear()
         await self._silence.stop()
 
     # --- the port ---
@@ -272,7 +269,7 @@ class NodeMaintenance:
             if name in self._looking:
                 self._again.add(name)
                 continue
-            task = self._env.runtime.spawn(self._guarded_look(name), f"keeper look {name}")
+            task = self._scope.background(self._guarded_look(name), f"keeper look {name}")
             self._looking[name] = task
 
     def _start_jobs(self) -> None:
@@ -285,7 +282,7 @@ class NodeMaintenance:
             del self._jobs[name]
             if job.is_large:
                 self._large.add(name)
-            task = self._env.runtime.spawn(self._guarded_job(name, job), f"keeper job {name}")
+            task = self._scope.background(self._guarded_job(name, job), f"keeper job {name}")
             self._working[name] = task
 
     # --- checks ---

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Any
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.log.formats.journal import Kind
 from woodpecker.log.formats.messages import (
@@ -114,7 +114,7 @@ class Node:
         self._observer = observer
         self._keeper: Maintenance | None = None
         self._stopped = asyncio.Event()
-        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._scope = Scope(runtime)
         self._serve: dict[type, Serve] = {
             Append: self.writing.append,
             Advance: self.writing.advance,
@@ -168,7 +168,7 @@ class Node:
             if isinstance(error, OSError):
                 raise _disk_failed(settings.node, error) from error
             raise
-        node._spawn(node.upkeep.run(), "journal upkeep")
+        node._scope.loop(node.upkeep.run, f"{node.identity.node}: journal upkeep")
         node._report(replayed.damage)
         return node
 
@@ -189,7 +189,7 @@ class Node:
         was_sound = self.failure is None
         self.failure = self.failure or Unavailable(f"node {self.identity.node} stops")
         await self.reading.close(self.failure)
-        await cancel_and_wait(*self._tasks)
+        await self._scope.close()
         if clean and was_sound:
             await self._note_end()
         await self._close_files()
@@ -327,7 +327,7 @@ class Node:
             await keeper.upload(request.name, target.log_id, target.segment_id, request.end)
             responder.reply(Done())
 
-        self._spawn(_answered(work(), responder), f"upload of {request.name}")
+        self._scope.background(_answered(work(), responder), f"upload of {request.name}")
 
     def _get_object(self, request: GetObject, _payload: memoryview, responder: Responder) -> None:
         keeper = self._needed_keeper()
@@ -338,7 +338,7 @@ class Node:
             )
             responder.reply(Object(size=size), data)
 
-        self._spawn(_answered(work(), responder), f"read of {request.key}")
+        self._scope.background(_answered(work(), responder), f"read of {request.key}")
 
     def _prove(self, _request: Prove, _payload: memoryview, responder: Responder) -> None:
         keeper = self._needed_keeper()
@@ -346,7 +346,7 @@ class Node:
         async def work() -> None:
             responder.reply(Proven(proof=await keeper.prove()))
 
-        self._spawn(_answered(work(), responder), "proof of the store")
+        self._scope.background(_answered(work(), responder), "proof of the store")
 
     def _list_segments(
         self, request: ListSegments, _payload: memoryview, responder: Responder
@@ -396,18 +396,6 @@ class Node:
         for file in self.journal.files.values():
             with contextlib.suppress(OSError):
                 await file.close()
-
-    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        task = self._runtime.spawn(work, f"{self.identity.node}: {name}")
-        self._tasks[task] = None
-        task.add_done_callback(self._ended)
-
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        del self._tasks[task]
-        if not task.cancelled() and task.exception() is not None:
-            asyncio.get_running_loop().call_exception_handler(
-                {"message": "a task of the node ended", "exception": task.exception()}
-            )
 
 
 async def _answered(work: Coroutine[Any, Any, None], responder: Responder) -> None:

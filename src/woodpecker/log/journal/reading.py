@@ -6,7 +6,7 @@ from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.log.formats.block import Block
 from woodpecker.log.formats.compression import Buffer
@@ -63,7 +63,7 @@ class Reading:
         self._loop = asyncio.get_running_loop()
         self._waits: dict[Key, dict[_Wait, None]] = {}
         self._slots = asyncio.Semaphore(settings.reads_at_once)
-        self._tasks = TaskSet(runtime)
+        self._scope = Scope(runtime)
 
     @property
     def waiting(self) -> int:
@@ -145,7 +145,7 @@ class Reading:
         self.stop(error)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_CLOSE_S):
-                await asyncio.gather(*self._tasks, return_exceptions=True)
+                await asyncio.gather(*self._scope, return_exceptions=True)
 
     # --- blocks, for others in the node ---
 
@@ -303,7 +303,7 @@ class Reading:
             del self._waits[key]
 
     def _spawn(self, work: Coroutine[Any, Any, None], responder: Responder) -> None:
-        self._tasks.spawn(_answered(work, responder), "read of a node")
+        self._scope.background(_answered(work, responder), "read of a node")
 
 
 class _Wait:

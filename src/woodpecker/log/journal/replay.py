@@ -9,7 +9,7 @@ from itertools import zip_longest
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.log.formats import records
 from woodpecker.log.formats.journal import FileHeader, parse_file_header, seed_of
@@ -232,6 +232,7 @@ class _Window:
         self._runtime = runtime
         self._start = 0
         self._data = memoryview(b"")
+        self._scope = Scope(runtime)
         self._ahead: asyncio.Task[memoryview] | None = None
 
     async def view(self, offset: int, size_bytes: int) -> memoryview:
@@ -261,11 +262,11 @@ class _Window:
         self._start, self._data = offset, data
         after = offset + len(data)
         if after < self.file.size_bytes:
-            self._ahead = self._runtime.spawn(
+            self._ahead = self._scope.task(
                 self.file.read(after, WINDOW_BYTES), f"read journal file {self.file.number}"
             )
 
     async def close(self) -> None:
         """Cancel the prefetch."""
-        ahead, self._ahead = self._ahead, None
-        await cancel_and_wait(ahead)
+        self._ahead = None
+        await self._scope.clear()

@@ -9,7 +9,7 @@ import logging
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import delay_ms
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.log.environment import Environment
 from woodpecker.log.journal.base import Holder, held_copy
 from woodpecker.log.rules import silent_writers as rules
@@ -42,15 +42,15 @@ class SilenceWatch:
         self._unsettled: dict[str, _Unsettled] = {}
         self._asking: dict[str, asyncio.Task[None]] = {}
         self._has_room = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
+        self._scope = Scope(env.runtime)
 
     def start(self) -> None:
         """Start watching."""
-        self._task = self._env.runtime.spawn(self._run(), "keeper of silent logs")
+        self._scope.loop(self._run, "keeper of silent logs")
 
     async def stop(self) -> None:
         """Stop at once."""
-        await cancel_and_wait(self._task, *self._asking.values())
+        await self._scope.clear()
 
     def learn(self, manifest: Manifest) -> None:
         """Take the log's open segment from a manifest that has just been read."""
@@ -77,7 +77,7 @@ class SilenceWatch:
                     await self._has_room.wait()
                 if self._is_due(name):
                     work = self._ask(self._open[name], self._unsettled[name])
-                    self._asking[name] = self._env.runtime.spawn(work, f"keeper asks about {name}")
+                    self._asking[name] = self._scope.background(work, f"keeper asks about {name}")
 
     def _is_due(self, name: str) -> bool:
         state = self._unsettled.get(name)

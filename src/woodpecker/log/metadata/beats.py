@@ -17,7 +17,7 @@ from typing import ClassVar
 
 from woodpecker.base.runtime.retry import delay_ms, with_retries
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Conflict, OutcomeUnknown, WoodpeckerError
 from woodpecker.log.metadata.presence import Presence
 
@@ -54,7 +54,7 @@ class Heartbeat[R](ABC):
         self._proven_ms = 0.0
         # Why several heartbeats in a row have failed, or "".
         self.fault = ""
-        self._task: asyncio.Task[None] | None = None
+        self._scope = Scope(runtime)
 
     @property
     def record(self) -> R:
@@ -131,8 +131,7 @@ class Heartbeat[R](ABC):
 
         With ``check``, a write whose outcome is unknown is looked up before the next one is tried.
         """
-        await cancel_and_wait(self._task)
-        self._task = None
+        await self._scope.clear()
         if self._record is None or farewell is None:
             return
         with contextlib.suppress(WoodpeckerError, TimeoutError):

@@ -7,7 +7,7 @@ from contextlib import aclosing
 from typing import Literal
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.metadata import etcd_pb2 as pb
 from woodpecker.log.metadata.etcd_rpc import WATCH, EtcdConnection
@@ -38,6 +38,7 @@ class EtcdWatches:
         self._last_id = 0
         self._waiting: dict[int, asyncio.Future[Outcome]] = {}
         self._requests: asyncio.Queue[pb.WatchRequest | None] = asyncio.Queue()
+        self._scope = Scope(runtime)
         self._task: asyncio.Task[None] | None = None
 
     async def changed(self, name: str, key: bytes, version: str | None) -> None:
@@ -59,7 +60,7 @@ class EtcdWatches:
 
     async def close(self) -> None:
         """Stop the stream."""
-        await cancel_and_wait(self._task)
+        await self._scope.clear()
 
     async def _watch(self, key: bytes, start: int) -> Outcome:
         self._last_id += 1
@@ -69,7 +70,7 @@ class EtcdWatches:
         create = pb.WatchCreateRequest(key=key, start_revision=start, watch_id=watch_id)
         if self._task is None:
             self._requests = asyncio.Queue()
-            self._task = self._runtime.spawn(self._run(self._requests), "etcd watch")
+            self._task = self._scope.background(self._run(self._requests), "etcd watch")
         requests = self._requests
         requests.put_nowait(pb.WatchRequest(create_request=create))
         try:

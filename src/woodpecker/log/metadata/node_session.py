@@ -130,7 +130,7 @@ class NodeSession(Heartbeat[NodeRecord]):
 
     def start(self) -> None:
         """Start sending heartbeats."""
-        self._task = self._runtime.spawn(self._run(), f"session of node {self._node}")
+        self._scope.loop(self._run, f"session of node {self._node}")
 
     async def stop(self) -> None:
         """Mark the node as down if the store answers soon, so that placement skips it at once."""

@@ -9,8 +9,9 @@ from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import cancel_and_wait, mark_error_seen
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.errors import Closed, Unavailable, WoodpeckerError
 from woodpecker.log.metadata.base import MetadataStore
 from woodpecker.log.metadata.node_records import NodeRecords, StoredNode
@@ -49,6 +50,7 @@ class NodeDirectory:
         self._sightings: dict[str, Sighting] = {}
         self._pressure: dict[str, int] = {}  # as told with an answer, newer than the record's
         self._read_ms: float | None = None
+        self._scope = Scope(runtime)
         self._refreshing: asyncio.Task[None] | None = None
         self._judged: dict[tuple[Rule, tuple[Member, ...]], bool] = {}
         self._judged_ms = 0.0
@@ -143,7 +145,7 @@ class NodeDirectory:
     async def close(self) -> None:
         """Stop a refresh under way."""
         self._is_closed = True
-        await cancel_and_wait(self._refreshing)
+        await self._scope.close()
 
     # --- the view ---
 
@@ -192,7 +194,7 @@ class NodeDirectory:
         is_running = self._refreshing is not None and not self._refreshing.done()
         if self._age_ms() <= max_age_ms or is_running or self._is_closed:
             return
-        self._refreshing = self._runtime.spawn(self._read(), "LogStore nodes")
+        self._refreshing = self._scope.task(self._read(), "LogStore nodes")
         self._refreshing.add_done_callback(mark_error_seen)
 
     async def _read(self) -> None:

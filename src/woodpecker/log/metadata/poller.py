@@ -6,7 +6,7 @@ from typing import Protocol
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import WoodpeckerError
 
 POLL_MIN_MS = 5
@@ -35,6 +35,7 @@ class ChangePoller:
         self._waiters: dict[_Waiter, None] = {}
         self._anew = False  # somebody joined since the last poll
         self._pause_ms = POLL_MIN_MS
+        self._scope = Scope(runtime)
         self._task: asyncio.Task[None] | None = None
 
     async def wait(self, key: str, version: str | None, timeout_ms: int) -> None:
@@ -44,7 +45,7 @@ class ChangePoller:
         self._waiters[waiter] = None
         self._anew, self._pause_ms = True, POLL_MIN_MS
         if self._task is None:
-            self._task = self._runtime.spawn(self._poll(), "metadata poll")
+            self._task = self._scope.loop(self._poll, "metadata poll")
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 await future
@@ -57,7 +58,7 @@ class ChangePoller:
         """Let all who wait return, and stop."""
         for waiter in self._waiters:
             _wake(waiter)
-        await cancel_and_wait(self._task)
+        await self._scope.close()
 
     async def _poll(self) -> None:
         while self._waiters:

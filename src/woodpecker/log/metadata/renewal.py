@@ -1,11 +1,10 @@
 """Keeping one lease alive in the background."""
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Conflict, WoodpeckerError
 
 RENEWALS_PER_TTL = 3
@@ -41,7 +40,7 @@ class Renewal:
         self._until_ms = sent_ms + ttl_ms
         self._renew = renew
         self._lost = False
-        self._task: asyncio.Task[None] | None = None
+        self._scope = Scope(runtime)
 
     @property
     def lost(self) -> bool:
@@ -51,11 +50,11 @@ class Renewal:
 
     def start(self) -> None:
         """Begin to renew."""
-        self._task = self._runtime.spawn(self._run(), f"lease {self._name}")
+        self._scope.loop(self._run, f"lease {self._name}")
 
     async def stop(self) -> None:
         """End the renewal; the lease runs out by itself."""
-        await cancel_and_wait(self._task)
+        await self._scope.clear()
 
     def give_up(self) -> None:
         """From now on the lease counts as lost."""

@@ -7,7 +7,9 @@ in place of that block tells it when the manifest is about to change.
 
 import asyncio
 
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.errors import WoodpeckerError
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats import keys
 from woodpecker.log.segments.base import BlockSource, Next, PolledSource
@@ -43,6 +45,7 @@ class TailWait:
         # The store has woken this reader for nothing, which shows that it cannot notify.
         self._must_poll_manifest = False
         self._is_counted = False
+        self._scope = Scope(env.runtime)
         self._watches: list[asyncio.Task[None]] = []
 
     def before_look(self) -> None:
@@ -91,14 +94,15 @@ class TailWait:
         left_ms = self._looked_ms + interval_ms - self._env.runtime.monotonic_ms()
         if left_ms <= 0 or self._moved:
             return True
-        spawn = self._env.runtime.spawn
         if not self._watches:
-            self._watches = [spawn(self._watch_hub(self._hub_event), "watch hub")]
+            self._watches = [self._scope.background(self._watch_hub(self._hub_event), "watch hub")]
             if not self._must_poll_manifest:
-                self._watches.append(spawn(self._watch_store(self._version), "watch manifest"))
+                self._watches.append(
+                    self._scope.background(self._watch_store(self._version), "watch manifest")
+                )
         self._wake.clear()
         waiting = self._wait_source(None if is_at_mark else source, seq, left_ms)
-        task = spawn(waiting, "wait for the tail")
+        task = self._scope.task(waiting, "wait for the tail")
         try:
             await self._wake.wait()
         finally:
@@ -169,7 +173,10 @@ class TailWait:
         self._move()
 
     async def _watch_store(self, version: str | None) -> None:
-        await self._env.catalog.store.wait_change(self._key, version, WATCH_MS)
+        try:
+            await self._env.catalog.store.wait_change(self._key, version, WATCH_MS)
+        except WoodpeckerError:
+            return  # the next look at the manifest reports it
         self._has_store_woken = True
         self._move()
 

@@ -95,7 +95,7 @@ class Replica(BaseReplica):
             await self._load(PATIENCE_MS)
             if self._next_seq == 0 and self._why_no_saving() is None:
                 await self._snapshots.register()
-            self._following = self._env.runtime.spawn(self._run(), f"replica of log {self._log}")
+            self._scope.background(self._run(), f"replica of log {self._log}")
             await self.catch_up()
         except BaseException:
             await self._stop()
@@ -160,7 +160,9 @@ class Replica(BaseReplica):
         self._check()
         self._check_caller("snapshot")
         self._check_can_save()
-        return await self._snapshot(least_entries=1)
+        return await self._scope.call(
+            self._snapshot(least_entries=1), f"snapshot of {self._subject}"
+        )
 
     # --- following ---
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import IO, Any, Self
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.threads import Threads
 from woodpecker.errors import (
     Closed,
@@ -181,7 +181,7 @@ class BaseReplica(ABC):
         self._has_opened = False
         self._is_closed = False
         self._is_at_end = False
-        self._following: asyncio.Task[None] | None = None
+        self._scope = Scope(runtime, f"the replica of {subject}")
         self._saving: asyncio.Task[None] | None = None
 
     @property
@@ -195,7 +195,10 @@ class BaseReplica(ABC):
         return self._snapshot_error
 
     async def close(self) -> None:
-        """Finish an automatic snapshot that has begun, and stop. A second call has no effect."""
+        """Finish an automatic snapshot that has begun, and stop. A second call has no effect.
+
+        None of your functions runs after it has returned. Calls that still wait raise ``Closed``.
+        """
         self._check_caller("close")
         try:
             if self._saving is not None:
@@ -214,7 +217,10 @@ class BaseReplica(ABC):
     async def _stop(self) -> None:
         self._is_closed = True
         self._wake()
-        await cancel_and_wait(self._following, self._saving)
+        await self._scope.close()
+        # The function of a ``transact`` runs in its caller's task.
+        async with self._state_lock:
+            pass
 
     @property
     @abstractmethod
@@ -252,6 +258,7 @@ class BaseReplica(ABC):
 
     async def _change_state(self, change: Callable[[], Awaitable[None]]) -> None:
         """Apply or load. The caller holds the state's lock."""
+        self._check_client()
         self._is_torn = True
         try:
             await change()
@@ -304,6 +311,7 @@ class BaseReplica(ABC):
 
     async def _call_load(self, file: IO[bytes] | Path) -> None:
         """Pass a file to ``load``, or a folder to ``restore``."""
+        self._check_client()
         functions = self._functions
         name = "restore" if isinstance(file, Path) else "load"
         function = functions.restore if isinstance(file, Path) else functions.load
@@ -344,14 +352,19 @@ class BaseReplica(ABC):
         if (reason := self._why_no_saving()) is not None:
             raise InvalidRequest(reason)
 
+    def _check_client(self) -> None:
+        if self._is_client_closed:
+            raise Closed(f"{self._subject}: the client of this replica is closed")
+
     def _check_whole(self) -> None:
+        self._check_client()
         if self._is_torn:
             raise Closed(f"{self._subject}: this replica has stopped; open a new one")
 
     def _start_saving(self, snapshot: Callable[[], Awaitable[object]]) -> None:
         if self._saving is None or self._saving.done():
             name = f"snapshot of {self._subject}"
-            self._saving = self._runtime.spawn(self._save_by_itself(snapshot), name)
+            self._saving = self._scope.background(self._save_by_itself(snapshot), name)
 
     async def _save_by_itself(self, snapshot: Callable[[], Awaitable[object]]) -> None:
         try:

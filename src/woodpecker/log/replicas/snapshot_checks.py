@@ -10,7 +10,7 @@ from itertools import cycle
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.prefetch import PrefetchLoad
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.cursor import Cursor, list_cursors
 from woodpecker.log.environment import Environment
@@ -238,11 +238,9 @@ class TrimCheck:
         try:
             async with asyncio.timeout(SILENCE_S) as limit:
                 work = self._extend_while_answered(limit, snapshots.part_names(replica, snapshot))
-                probes = self._env.runtime.spawn(work, "probe a snapshot")
-                try:
+                async with Scope(self._env.runtime) as scope:
+                    scope.background(work, "probe a snapshot")
                     return not await _is_intact(self._env, self._manifest, replica, snapshot)
-                finally:
-                    await cancel_and_wait(probes)
         except TimeoutError:
             self.obstacle = f"the bucket has not answered for {SILENCE_S:.0f} s"
         except (Unavailable, InvalidRequest) as error:

@@ -17,7 +17,7 @@ from tempfile import TemporaryFile
 from typing import IO, Any, Literal
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest
 from woodpecker.log.replicas.downloading import ArrivingFile, Download
 from woodpecker.log.replicas.folder import (
@@ -265,6 +265,7 @@ class Fetched:
         self._transfer = transfer
         self._stored = stored
         self._target: Target = Path()
+        self._scope = Scope(transfer.runtime)
         self._arriving: tuple[Download, asyncio.Task[None]] | None = None
 
     async def use(self, call: Callable[[Any], Awaitable[None]]) -> None:
@@ -277,7 +278,7 @@ class Fetched:
         async def load() -> None:
             await call(self._target)
 
-        loading = self._transfer.runtime.spawn(load(), "load a snapshot")
+        loading = self._scope.task(load(), "load a snapshot")
         try:
             await asyncio.gather(running, loading)
         except Exception:
@@ -289,7 +290,7 @@ class Fetched:
         finally:
             # A ``load`` in a thread is waited for, so it must not wait for parts.
             download.give_up()
-            await cancel_and_wait(loading, running)
+            await self._scope.clear()
 
     async def begin(self, stack: AsyncExitStack, *, streams: bool) -> None:
         """Internal: download the snapshot or, if ``load`` may begin meanwhile, start to."""
@@ -317,8 +318,8 @@ class Fetched:
         whole = self._target
         assert not isinstance(whole, Path)
         self._target = io.BufferedReader(ArrivingFile(download, whole), READ_BUFFER_BYTES)
-        self._arriving = download, transfer.runtime.spawn(run_alone(), "download a snapshot")
-        stack.push_async_callback(cancel_and_wait, self._arriving[1])
+        self._arriving = download, self._scope.task(run_alone(), "download a snapshot")
+        stack.push_async_callback(self._scope.close)
 
     async def _into_file(
         self, stack: AsyncExitStack, *, streams: bool

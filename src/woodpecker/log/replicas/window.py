@@ -5,8 +5,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Self
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.base.runtime.thread_starts import in_thread
 
 WINDOW_BYTES = 64 << 20
@@ -41,7 +42,7 @@ class Window:
     """
 
     def __init__(self, runtime: Runtime, most: int) -> None:
-        self._tasks = TaskSet(runtime)
+        self._scope = Scope(runtime)
         self._room = asyncio.Semaphore(most)
         self._error: Exception | None = None
 
@@ -51,9 +52,9 @@ class Window:
     async def __aexit__(self, kind: object, error: BaseException | None, _: object) -> None:
         try:
             if error is None or isinstance(error, Exception):
-                await asyncio.gather(*self._tasks)
+                await asyncio.gather(*self._scope)
         finally:
-            await cancel_and_wait(*self._tasks)
+            await self._scope.close()
         if error is None and self._error is not None:
             raise self._error
 
@@ -62,7 +63,7 @@ class Window:
         await self._room.acquire()
         if self._error is not None:
             raise self._error
-        self._tasks.spawn(self._run(work), "part of a snapshot")
+        self._scope.background(self._run(work), "part of a snapshot")
 
     async def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         try:

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import ALL_ERRORS, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.log.formats.messages import RefusedReply, Request
 from woodpecker.log.rpc.base import Answer, Link, Transport
@@ -84,13 +84,14 @@ class AnyNode:
         first = int(self._runtime.random() * len(addresses))
         waiting = deque((*addresses[first:], *addresses[:first]))
         ended: asyncio.Queue[Link | WoodpeckerError] = asyncio.Queue()
-        trying: list[asyncio.Task[None]] = []
+        scope, tried = Scope(self._runtime), 0
         failed: list[WoodpeckerError] = []
         try:
-            while waiting or len(failed) < len(trying):
+            while waiting or len(failed) < tried:
                 if waiting:
                     work = self._try(waiting.popleft(), ended)
-                    trying.append(self._runtime.spawn(work, "any node"))
+                    scope.background(work, "any node")
+                    tried += 1
                 try:
                     async with asyncio.timeout(PATIENCE_MS / 1000 if waiting else None):
                         outcome = await ended.get()
@@ -100,7 +101,7 @@ class AnyNode:
                     return outcome
                 failed.append(outcome)
         finally:
-            await cancel_and_wait(*trying)
+            await scope.close()
             while not ended.empty():
                 outcome = ended.get_nowait()
                 if not isinstance(outcome, WoodpeckerError):

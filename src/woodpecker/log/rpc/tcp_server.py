@@ -6,9 +6,10 @@ import socket
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.security.keyring import Keyring
 from woodpecker.base.security.tls import Certificates
 from woodpecker.base.text import counted
@@ -55,9 +56,8 @@ class TcpServer:
         self._handshakes = HandshakeLimiter(
             runtime, settings.max_half_open, settings.half_open_patience_ms
         )
-        self._hellos: dict[asyncio.Task[None], None] = {}
         self._listener: socket.socket | None = None
-        self._accepting: asyncio.Task[None] | None = None
+        self._scope = Scope(runtime)
         self._address = ""
 
     async def bind(self, host: str, port: int) -> None:
@@ -89,7 +89,7 @@ class TcpServer:
             self._listener.listen(BACKLOG)
         except OSError as error:
             raise Unavailable(f"cannot listen on {self._address}: {error.strerror}") from error
-        self._accepting = self.runtime.spawn(self._accept(self._listener), "wire: accept")
+        self._scope.loop(partial(self._accept, self._listener), "wire: accept")
 
     # --- Server ---
 
@@ -103,7 +103,7 @@ class TcpServer:
         return len(self._connections)
 
     async def close(self) -> None:
-        await cancel_and_wait(self._accepting, *self._hellos)
+        await self._scope.close()
         if self._listener is not None:
             self._listener.close()
         closing = list(self._connections)
@@ -169,18 +169,9 @@ class TcpServer:
                 if error.errno in _NO_ROOM:
                     await self.runtime.sleep_ms(RETRY_MS)
                 continue
-            task = self.runtime.spawn(self._admit(sock, peer[0]), "wire: hello")
-            self._hellos[task] = None
+            task = self._scope.background(self._admit(sock, peer[0]), "wire: hello")
             self._handshakes.enter(task, peer[0])
-            task.add_done_callback(self._hello_ended)
-
-    def _hello_ended(self, task: asyncio.Task[None]) -> None:
-        self._hellos.pop(task, None)
-        self._handshakes.leave(task)
-        if not task.cancelled() and task.exception() is not None:
-            asyncio.get_running_loop().call_exception_handler(
-                {"message": "a connection could not be admitted", "exception": task.exception()}
-            )
+            task.add_done_callback(self._handshakes.leave)
 
     async def _admit(self, sock: socket.socket, host: str) -> None:
         """Set up an accepted socket and complete its handshake within the timeout."""

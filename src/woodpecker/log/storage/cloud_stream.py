@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import obstore
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.log.storage.base import Buffer, WideStream
@@ -79,6 +80,7 @@ class Upload:
         self._map_error = map_error
         self._queue: asyncio.Queue[Buffer | None] = asyncio.Queue(maxsize=1)
         self._gave_up = False
+        self._scope = Scope(runtime)
 
     async def run(self, head: list[Buffer], rest: AsyncIterator[Buffer], at_once: int) -> int:
         """Write the object; return its size in bytes.
@@ -92,7 +94,7 @@ class Upload:
             attributes=self._attributes, use_multipart=True,
             chunk_size=PART_BYTES, max_concurrency=at_once,
         )  # fmt: skip
-        sending = self._runtime.spawn(self._mapped(put), f"upload {self._path}")
+        sending = self._scope.task(self._mapped(put), f"upload {self._path}")
         size = 0
         try:
             while head:
@@ -109,7 +111,7 @@ class Upload:
     async def _hand_over(self, part: Buffer | None, sending: asyncio.Task[PutResult]) -> int:
         if part is not None and not part:
             return 0
-        handed = self._runtime.spawn(self._queue.put(part), "upload: hand over")
+        handed = self._scope.task(self._queue.put(part), "upload: hand over")
         sending.add_done_callback(lambda _: handed.cancel())  # nobody takes it any more
         try:
             await handed

@@ -8,7 +8,7 @@ from itertools import islice
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import delay_ms
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats import keys, records
@@ -104,6 +104,7 @@ class BackgroundWorker:
         # Each storage's clock minus ours, measured once per tick.
         self._clocks: dict[str, int | None] = {}
         self._wake = env.hub.has_work
+        self._scope = Scope(env.runtime)
         self._loop: asyncio.Task[None] | None = None
         self._lease: Lease | None = None
         self._ticks = 0
@@ -117,11 +118,11 @@ class BackgroundWorker:
         now_ms = self._env.runtime.monotonic_ms()
         self._next_tick_ms = now_ms + TICK_MS * self._env.runtime.random()
         self._next_sweep_ms = now_ms + FIRST_SWEEP_MS * (1 + self._env.runtime.random())
-        self._loop = self._env.runtime.spawn(self._run(), "woodpecker background")
+        self._loop = self._scope.loop(self._run, "woodpecker background")
 
     async def stop(self) -> None:
         """Stop at once. The next worker finishes any interrupted work."""
-        await cancel_and_wait(self._loop, *self._running.values())
+        await self._scope.clear()
         self._loop = None
         self._running.clear()
         if self._lease is not None:
@@ -181,7 +182,7 @@ class BackgroundWorker:
         due = (name for name in self._pending if self._is_due(name, now_ms))
         for name in list(islice(due, JOBS - len(self._running))):
             job = self._pending.pop(name)
-            task = self._env.runtime.spawn(self._job(name, job), f"woodpecker background {name}")
+            task = self._scope.background(self._job(name, job), f"woodpecker background {name}")
             self._running[name] = task
 
     def _is_due(self, name: str, now_ms: float) -> bool:

@@ -8,7 +8,7 @@ import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import AlreadyExists, WoodpeckerError
 from woodpecker.log.cursor import cursors_of
 from woodpecker.log.environment import Environment
@@ -46,13 +46,13 @@ async def holding(env: Environment, name: str, log_id: str) -> AsyncIterator[Non
         return
     manifest = await env.catalog.read(name, log_id=log_id)
     hold = _BackupHold(env, name, log_id, manifest.trim_point)
-    renewing = None
+    scope = Scope(env.runtime)
     try:
         await hold.renew()
-        renewing = env.runtime.spawn(hold.keep_renewing(), f"hold on log {name}")
+        scope.loop(hold.keep_renewing, f"hold on log {name}")
         yield
     finally:
-        await cancel_and_wait(renewing)
+        await scope.close()
         await hold.release()
 
 

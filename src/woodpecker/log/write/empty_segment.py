@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Closed, NotWritten, Unavailable, WoodpeckerError
 from woodpecker.log.write.in_flight import InFlight
 from woodpecker.log.write.segment_roller import RETRY_MS, BlockSender
@@ -38,6 +38,7 @@ class EmptySegmentGuard:
     def __init__(self, committer: GuardedSender) -> None:
         self._committer = committer
         self._chain = committer.chain
+        self._scope = Scope(committer.env.runtime)
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         # These blocks still count as in flight, which bounds them.
@@ -83,7 +84,7 @@ class EmptySegmentGuard:
             self._release(self._ended_by)
         elif self._task is None:
             name = f"log {self._committer.name}: empty segment"
-            self._task = self._committer.env.runtime.spawn(self._check(), name)
+            self._task = self._scope.task(self._check(), name)
             self._task.add_done_callback(self._on_done)
 
     async def stop(self) -> None:
@@ -92,8 +93,8 @@ class EmptySegmentGuard:
         if self._timer is not None:
             self._timer.cancel()
         self._release(self._ended_by)
-        task, self._task = self._task, None
-        await cancel_and_wait(task)
+        self._task = None
+        await self._scope.close()
 
     async def _check(self) -> None:
         committer = self._committer

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import together
 from woodpecker.errors import Closed, WoodpeckerError
 from woodpecker.log.metadata.catalog import Catalog
@@ -35,6 +35,7 @@ class CallListener:
         self._catalog = catalog
         self._senders: dict[HeartbeatSender, None] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._scope = Scope(runtime)
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -54,8 +55,8 @@ class CallListener:
         if not self._senders:
             if self._timer is not None:
                 self._timer.cancel()
-            task, self._task, self._timer = self._task, None, None
-            await cancel_and_wait(task)
+            self._task = self._timer = None
+            await self._scope.clear()
 
     async def close(self) -> None:
         """Stop the heartbeats of the writers that were left open."""
@@ -66,7 +67,7 @@ class CallListener:
 
     def _wake(self) -> None:
         self._timer = None
-        self._task = self.runtime.spawn(self._listen(), "listen for standbys")
+        self._task = self._scope.loop(self._listen, "listen for standbys")
 
     async def _listen(self) -> None:
         delay_ms = standby.LISTEN_MS
@@ -115,6 +116,7 @@ class HeartbeatSender:
         self._name = name
         self._was_standby = was_standby
         # It stays set when it has ended, because a standby may still read this writer's record.
+        self._scope = Scope(listener.runtime)
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -131,7 +133,7 @@ class HeartbeatSender:
 
     def send(self) -> None:
         """Send heartbeats for as long as they are asked for."""
-        self._task = self._listener.runtime.spawn(self._send(), f"log {self._name}: heartbeats")
+        self._task = self._scope.loop(self._send, f"log {self._name}: heartbeats")
 
     async def stop(self) -> None:
         """Stop for good. If a standby may be waiting, tell it that the writer is gone."""
@@ -139,7 +141,7 @@ class HeartbeatSender:
             await self._listener.remove(self)
         finally:
             task, self._task = self._task, None
-            await cancel_and_wait(task)
+            await self._scope.clear()
         if task is not None:
             await self._say_goodbye()
 

@@ -14,8 +14,9 @@ from typing import Any
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.prefetch import closing
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import cancel_and_wait, mark_error_seen
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.errors import Corrupt, Fenced, NotFound, Unavailable
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats.block import PackedBlock, pack, pack_one
@@ -631,13 +632,14 @@ class OwnershipCheck:
     def __init__(self, runtime: Runtime, owns: Callable[[], Coroutine[Any, Any, bool]]) -> None:
         self._runtime = runtime
         self._owns = owns
+        self._scope = Scope(runtime)
         self._read: asyncio.Task[bool] | None = None
         self._is_closed = False
 
     def begin(self) -> None:
         """Start a read without waiting for it, unless one is under way."""
         if not self._is_closed and (self._read is None or self._read.done()):
-            self._read = self._runtime.spawn(self._owns(), "still_owner")
+            self._read = self._scope.task(self._owns(), "still_owner")
             self._read.add_done_callback(mark_error_seen)
 
     async def ask(self) -> bool:
@@ -661,4 +663,4 @@ class OwnershipCheck:
     async def close(self) -> None:
         """Cancel the shared read. From now on, each caller reads in its own task."""
         self._is_closed = True
-        await cancel_and_wait(self._read)
+        await self._scope.close()

@@ -5,6 +5,7 @@ import contextlib
 from collections.abc import Sequence
 from typing import Protocol
 
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Closed, Corrupt, NotWritten, Unavailable, WoodpeckerError
 from woodpecker.log.environment import Environment
 from woodpecker.log.rules.manifest import End
@@ -71,6 +72,7 @@ class SegmentRoller:
         self._chain = committer.chain
         self._chain.on_roll = self.look
         self._life = Life()
+        self._scope = Scope(committer.env.runtime)
         self._task: asyncio.Task[None] | None = None
         self._age_timer: asyncio.TimerHandle | None = None
         self._trouble: WoodpeckerError | None = None  # why the last effect must be retried
@@ -118,7 +120,7 @@ class SegmentRoller:
         effect = self._step(event)
         if effect is not None:
             assert self._task is None
-            self._task = self._committer.env.runtime.spawn(
+            self._task = self._scope.background(
                 self._run(effect), f"log {self._committer.name}: segment"
             )
             self._task.add_done_callback(self._on_done)

@@ -11,6 +11,7 @@ from woodpecker.app.streaming import access_of
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Scheduler
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
 from woodpecker.base.security.credentials import Access
 from woodpecker.log.client import Client
@@ -88,6 +89,7 @@ class Backend:
         self._client: StreamingClient | None = None
         self._opening = asyncio.Lock()
         self._users = 0
+        self._scope = Scope(runtime)
         self._leaving: asyncio.Task[None] | None = None
 
     async def store(self) -> Client:
@@ -126,7 +128,7 @@ class Backend:
             # Each visitor has results of their own, which must not outlive them for long.
             known = self._shared.items()
             self._shared = {k: v for k, v in known if now_ms < v[0] or not v[1].done()}
-            task = self.runtime.spawn(work(), f"look at {name}")
+            task = self._scope.task(work(), f"look at {name}")
             self._shared[name] = now_ms + for_ms, task
         found: Found = await share_of(task)
         return found
@@ -144,8 +146,7 @@ class Backend:
 
     async def close(self) -> None:
         """Close the client of the service."""
-        if self._leaving is not None:
-            self._leaving.cancel()
+        await self._scope.clear()
         client, self._client = self._client, None
         if client is not None:
             await client.close()
@@ -153,7 +154,7 @@ class Backend:
     def _leave_later(self) -> None:
         if self._leaving is not None:
             self._leaving.cancel()
-        self._leaving = self.runtime.spawn(self._leave(), "disconnect the idle console")
+        self._leaving = self._scope.background(self._leave(), "disconnect the idle console")
 
     async def _leave(self) -> None:
         await self.runtime.sleep_ms(IDLE_MS)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from woodpecker.app.positions import start_of
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.work_budget import TURN_WORK
 from woodpecker.errors import InvalidRequest, NotFound, OutOfRange, WoodpeckerError
 from woodpecker.server.console import answers
@@ -371,16 +371,14 @@ class LiveTail:
         # Everything in a partition that was added in the meantime is new.
         start = "earliest" if resume else "latest"
         where = self._wanted.where
-        async with consume_parts(
-            self._channel, start, end=end, where=where, resume=resume
-        ) as batches:
+        async with (
+            consume_parts(self._channel, start, end=end, where=where, resume=resume) as batches,
+            Scope(self._runtime) as scope,
+        ):
             # One partition without a leader must not hold up the messages of the others.
-            noting = self._runtime.spawn(self._note_starts(batches), "note where a tail starts")
-            try:
-                async for new in batches:
-                    await self._add(new)
-            finally:
-                await cancel_and_wait(noting)
+            scope.background(self._note_starts(batches), "note where a tail starts")
+            async for new in batches:
+                await self._add(new)
 
     async def _note_starts(self, batches: BatchConsumption) -> None:
         with suppress(WoodpeckerError):
@@ -451,11 +449,9 @@ async def tail(backend: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
         if asked.partition is not None:
             channel = channel.partition(asked.partition)
         live = LiveTail(channel, asked, backend.decoding.of(asked.name), backend.runtime)
-        following = backend.runtime.spawn(live.follow(), "follow a channel")
-        try:
+        async with Scope(backend.runtime) as scope:
+            scope.background(live.follow(), "follow a channel")
             yield live
-        finally:
-            await cancel_and_wait(following)
 
 
 # ------------------------------------------------------------------------------------- as JSON

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.server.console.answers import Answer
 from woodpecker.server.console.asked import OfPartitions
@@ -115,13 +116,9 @@ async def gather_some[Found](
             with suppress(Unavailable):
                 found[number] = await work(number)
 
-    workers = [runtime.spawn(take_turns(), "ask partitions") for _ in range(AT_ONCE)]
-    try:
+    async with Scope(runtime) as scope:
+        workers = [scope.task(take_turns(), "ask partitions") for _ in range(AT_ONCE)]
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 await asyncio.gather(*workers)
-    finally:
-        for worker in workers:
-            worker.cancel()
-        await asyncio.gather(*workers, return_exceptions=True)
     return found

@@ -15,6 +15,7 @@ from woodpecker.app.positions import start_of
 from woodpecker.app.times import HINT
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import InvalidRequest, OutOfRange
 from woodpecker.server.console import answers, messages, slow_reads
 from woodpecker.server.console.asked import Reading
@@ -232,11 +233,11 @@ class _Search:
         """Search consecutive partitions until the budget is spent."""
         starts = [self.position or self.origin, *[self.origin] * (len(parts) - 1)]
         until_tick = self.asked.until_tick
-        looks = [
-            self.runtime.spawn(_look_ahead(backend, part, start, until_tick), "look at a partition")
-            for part, start in zip(parts, starts, strict=True)
-        ]
-        try:
+        async with Scope(self.runtime) as scope:
+            looks = [
+                scope.task(_look_ahead(backend, part, start, until_tick), "look at a partition")
+                for part, start in zip(parts, starts, strict=True)
+            ]
             for part, start, look in zip(parts, starts, looks, strict=True):
                 point, batches = await look
                 if batches is not None:
@@ -251,10 +252,6 @@ class _Search:
                 self.number, self.position = self.number + 1, ""
                 if self.is_spent:
                     return
-        finally:
-            for look in looks:
-                look.cancel()
-            await asyncio.gather(*looks, return_exceptions=True)
 
     async def _read_large(self, part: Channel, start: str, point: ReadPoint) -> bool:
         """Return whether the end of the partition was reached."""

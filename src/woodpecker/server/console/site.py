@@ -6,7 +6,7 @@ import logging
 import re
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Self
 from urllib.parse import parse_qsl, unquote
@@ -15,7 +15,7 @@ import msgspec
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Kind
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import (
     AlreadyExists,
     Conflict,
@@ -97,10 +97,10 @@ class Console:
         self._loop = asyncio.get_running_loop()
         self._backend = Backend(view, runtime)
         self._closed = closed
-        self._tasks: list[asyncio.Task[None]] = []
+        self._scope = Scope(runtime)
         self._streaming: set[Visit] = set()
         if view.has_service and not closed:
-            self._tasks.append(runtime.spawn(record_history(self._backend), "record history"))
+            self._scope.loop(partial(record_history, self._backend), "record history")
 
     def let_in(self, visitor: Visitor) -> str:
         """Issue a token for a visitor who was authenticated in another way."""
@@ -108,7 +108,7 @@ class Console:
 
     async def close(self) -> None:
         """Stop recording the history, close the live tails, and disconnect from the service."""
-        await cancel_and_wait(*self._tasks)
+        await self._scope.close()
         while self._streaming:
             await self._leave(next(iter(self._streaming)))
         await self._backend.close()

@@ -15,7 +15,6 @@ import msgspec
 
 from woodpecker.base.host.direct_http import StatusError, open_directly
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.server.child import Child
 
 PROGRAM = "woodpecker.cli.journal"
@@ -41,7 +40,6 @@ class JournalChild(Child):
         title = f"the journal in {values.get('dir')}"
         super().__init__(title, PROGRAM, msgspec.json.encode(values), runtime)
         self._trouble = ""
-        self._checking: asyncio.Task[None] | None = None
 
     @property
     def waits_for(self) -> str:
@@ -51,11 +49,7 @@ class JournalChild(Child):
     async def start(self, *, patience_ms: float = START_MS) -> None:
         """Start the journal. Raises: Unavailable with its error."""
         await super().start(patience_ms=patience_ms)
-        self._checking = self._runtime.spawn(self._check(), f"check {self.title}")
-
-    async def ask_to_stop(self) -> None:
-        await cancel_and_wait(self._checking)
-        await super().ask_to_stop()
+        self._scope.loop(self._check, f"check {self.title}")
 
     async def _check(self) -> None:
         """Follow the journal's readiness from outside, as a hanging sync can block its loop."""

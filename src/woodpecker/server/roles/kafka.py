@@ -10,7 +10,6 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from woodpecker.base.host.sockets import is_loopback
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.security.credentials import ANY_HOST, Access, parse_address
 from woodpecker.base.security.tls import lasting_context, server_context
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
@@ -143,8 +142,7 @@ class KafkaRole:
             _log.info("Kafka's clients are served at %s", self.address)
 
         self.waits_for = "the other members do not name this one to Kafka's clients yet"
-        starting = process.runtime.spawn(run(), "accept Kafka clients")
-        process.parts.push_async_callback(cancel_and_wait, starting)
+        process.new_scope().background(run(), "accept Kafka clients")
 
     def _warn_if_unprotected(self, *, is_open: bool) -> None:
         settings = self.settings

@@ -5,6 +5,7 @@ import logging
 import os
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -19,7 +20,6 @@ from woodpecker.base.host.home import expanded
 from woodpecker.base.host.sockets import is_loopback
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.security.credentials import (
     ANY_HOST,
     SCHEME,
@@ -300,10 +300,8 @@ class LogStoreRole:
         process.parts.push_async_callback(close)
         if store_id:
             await record_owner(disk, store_id)
-        watching = process.runtime.spawn(watch(), "watch the node")
-        process.parts.callback(watching.cancel)
-        sampling = process.runtime.spawn(self._watch_disk(node, process.runtime), "watch the disk")
-        process.parts.callback(sampling.cancel)
+        process.new_scope().background(watch(), "watch the node")
+        process.new_scope().loop(partial(self._watch_disk, node, process.runtime), "watch the disk")
         return node
 
     async def _watch_disk(self, node: Node, runtime: Runtime) -> None:
@@ -336,8 +334,7 @@ class LogStoreRole:
             needs_logins=settings.needs_logins,
         )
         await process.patiently(guard.look)
-        guarding = process.runtime.spawn(guard.run(), "guard the journal")
-        process.parts.push_async_callback(cancel_and_wait, guarding)
+        process.new_scope().loop(guard.run, "guard the journal")
 
     # --- status and metrics ---
 

@@ -167,7 +167,7 @@ class RolloutRole:
 
         if self.waits_for:
             _log.info("/readyz fails for %.0f s, because %s", self._unready_ms / 1000, SETTLING)
-            process.parts.callback(process.runtime.spawn(settle(), "settle").cancel)
+            process.new_scope().loop(settle, "settle")
 
     def status(self) -> dict[str, Any]:
         return {}

@@ -4,6 +4,7 @@ import logging
 import os
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from prometheus_client import CollectorRegistry
@@ -202,10 +203,10 @@ class StreamingRole:
     ) -> None:
         """Start the tasks that keep the node's buffers, watch its name and measure its topics."""
         share_with_transfers(node.memory)
-        keeping = process.runtime.spawn(keep_buffers(node.memory, process.runtime), "keep buffers")
-        process.parts.callback(keeping.cancel)
-        watching = process.runtime.spawn(self._watch(node, process), "watch the name")
-        process.parts.callback(watching.cancel)
+        process.new_scope().loop(
+            partial(keep_buffers, node.memory, process.runtime), "keep buffers"
+        )
+        process.new_scope().background(self._watch(node, process), "watch the name")
         if process.http and stream.metrics_limit:
             env = self.environment("metrics")
             process.parts.push_async_callback(env.dialer.close)
@@ -215,8 +216,7 @@ class StreamingRole:
     def _follow_troubles(self, member: Member, name: str, process: process.Process[Any]) -> None:
         journal = process.journal
         self._troubles = Troubles(member, name, lambda: "" if journal is None else journal.fault)
-        following = process.runtime.spawn(self._troubles.run(process.runtime), "follow troubles")
-        process.parts.callback(following.cancel)
+        process.new_scope().loop(partial(self._troubles.run, process.runtime), "follow troubles")
 
     async def _stream_settings(self, process: process.Process[Any]) -> StreamSettings:
         """Return the settings that suit the store, with this worker's part of the memory."""

@@ -12,8 +12,8 @@ from dataclasses import replace
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import AlreadyExists, WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.log.write.writer import LogWriter
@@ -55,6 +55,7 @@ class AuditLog:
         self._waiting: deque[Event] = deque()
         self._lost = 0
         self._seldom = Seldom(runtime)
+        self._scope = Scope(runtime)
         self._task: asyncio.Task[None] | None = None
         self._writer: LogWriter | None = None
         self._is_closed = False
@@ -77,7 +78,7 @@ class AuditLog:
             return
         self._waiting.append(replace(event, at_us=self._runtime.now_us()))
         if self._task is None or self._task.done():
-            self._task = self._runtime.spawn(self._write(), "write the audit trail")
+            self._task = self._scope.loop(self._write, "write the audit trail")
 
     async def close(self) -> None:
         """Write the queued events, waiting at most ``CLOSE_S`` for them, and close the log."""
@@ -86,7 +87,7 @@ class AuditLog:
                 async with asyncio.timeout(CLOSE_S):
                     await share_of(self._task)
         self._is_closed = True
-        await cancel_and_wait(self._task)
+        await self._scope.close()
         if self._writer is not None:
             await self._writer.close()
 

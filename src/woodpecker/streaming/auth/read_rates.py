@@ -15,6 +15,7 @@ import asyncio
 from collections.abc import Callable, Hashable, Sequence
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.core.access.quotas import (
     NOTHING,
     TURN_MS,
@@ -48,6 +49,7 @@ class ReadRate:
         self._runtime = runtime
         self._bucket = Bucket()
         self._line: dict[Hashable, dict[Reader, None]] = {}  # by program
+        self._scope = Scope(runtime)
         self._serving: asyncio.Task[None] | None = None
         self._is_turn_used = False
         # The largest recent excess of a turn, its program, and until when it counts.
@@ -96,7 +98,7 @@ class ReadRate:
             return room
         self._line.setdefault(reader.program, {})[reader] = None
         if self._serving is None:
-            self._serving = self._runtime.spawn(self._serve(), f"readers of {self.names}")
+            self._serving = self._scope.loop(self._serve, f"readers of {self.names}")
         return 0
 
     def leave(self, reader: Reader) -> None:

@@ -1,6 +1,5 @@
 """Verifies OAuth tokens, each against the keys of the issuer that it names."""
 
-import asyncio
 import hashlib
 import logging
 from collections import Counter
@@ -8,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.thread_starts import in_thread
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.auth.issuer import IssuerSettings, fetch_keys
@@ -69,19 +68,17 @@ class TokenVerifier:
         )
         self._runtime = runtime
         self._known: dict[bytes, VerifiedToken] = {}  # by the token's hash
-        self._tasks: list[asyncio.Task[None]] = []
+        self._scope = Scope(runtime)
         self._reported: set[tuple[str, str]] = set()
 
     def start(self) -> None:
         """Begin to fetch the keys. This does not wait, so other logins work without an issuer."""
-        self._tasks = [
-            self._runtime.spawn(issuer.follow(), "fetch the issuer's keys")
-            for issuer in self.issuers.values()
-        ]
+        for issuer in self.issuers.values():
+            self._scope.loop(issuer.follow, "fetch the issuer's keys")
 
     async def close(self) -> None:
         """Stop fetching."""
-        await cancel_and_wait(*self._tasks)
+        await self._scope.close()
 
     async def verify(self, text: str) -> VerifiedToken:
         """Return what a valid token says. Raises: TokenRefused."""

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Self
 
 from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.senders import closing_after, raise_if
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
     AlreadyExists,
     Closed,
@@ -269,16 +269,13 @@ class StreamingClient:
                     mode=mode,
                 )
 
-        spawn = self._env.runtime.spawn
         at_once = CREATE_AT_ONCE
         # An invalid number is left for ``create_channel`` to report.
         if isinstance(partitions, int) and partitions * at_once > PARTITIONS_AT_ONCE:
             at_once = max(1, PARTITIONS_AT_ONCE // partitions)
-        tasks = [spawn(work(), "create channels") for _ in wanted[:at_once]]
-        try:
+        async with Scope(self._env.runtime) as scope:
+            tasks = [scope.task(work(), "create channels") for _ in wanted[:at_once]]
             await asyncio.gather(*tasks)
-        finally:
-            await cancel_and_wait(*tasks)
         return [made[number] for number in range(len(wanted))]
 
     async def open_channel(self, name: str) -> Channel:

@@ -10,7 +10,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import both, in_waves
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming.client.connection.calls import (
@@ -290,7 +290,7 @@ class Layouts:
         self._env = env
         self._all: WeakKeyDictionary[Layout, None] = WeakKeyDictionary()
         self._due: WeakKeyDictionary[Layout, None] = WeakKeyDictionary()
-        self._tasks = TaskSet(env.runtime)
+        self._scope = Scope(env.runtime)
         self._is_refreshing = False
         env.routing.on_growth = self._announced
 
@@ -311,7 +311,7 @@ class Layouts:
 
     async def close(self) -> None:
         """Stop refreshing."""
-        await cancel_and_wait(*self._tasks)
+        await self._scope.close()
 
     def _announced(self, vcids: Sequence[int] | None) -> None:
         self.announcements += 1
@@ -325,7 +325,7 @@ class Layouts:
         self._due[layout] = None
         if not self._is_refreshing:
             self._is_refreshing = True
-            self._tasks.spawn(self._refresh_due(), "look for new partitions")
+            self._scope.background(self._refresh_due(), "look for new partitions")
 
     async def _refresh_due(self) -> None:
         try:

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, AssignmentMap
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.splits.slots import Cession
@@ -112,17 +112,17 @@ class Publisher:
         follower = _Follower(self, stream)
         if self._has_ended:
             follower.end()
-        reading = self._runtime.spawn(
-            follower.read(self._on_report), f"reports of {hello.client or 'a client'}"
-        )
-        self._joined += 1
-        number = self._joined
-        self._followers[number] = follower
-        try:
-            await follower.push()
-        finally:
-            del self._followers[number]
-            await cancel_and_wait(reading)
+        async with Scope(self._runtime) as scope:
+            scope.background(
+                follower.read(self._on_report), f"reports of {hello.client or 'a client'}"
+            )
+            self._joined += 1
+            number = self._joined
+            self._followers[number] = follower
+            try:
+                await follower.push()
+            finally:
+                del self._followers[number]
 
     def frames_since(self, version: MapVersion | None) -> list[MapChange]:
         """What leads somebody who has ``version`` to the newest map; none if there is nothing yet."""

@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import Any
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import TaskStopped, result_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.core.refusals import Refused
 
@@ -25,8 +25,8 @@ class Jobs:
     def __init__(self, runtime: Runtime, *, at_once: int) -> None:
         self._runtime = runtime
         self._room = asyncio.Semaphore(at_once)
+        self._scope = Scope(runtime)
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._is_over = False
 
     def __contains__(self, name: str) -> bool:
         return name in self._tasks
@@ -36,10 +36,10 @@ class Jobs:
 
     def start(self, name: str, work: Coroutine[Any, Any, object]) -> bool:
         """Begin it, unless one of this name runs, or all have been stopped."""
-        if name in self._tasks or self._is_over:
+        if name in self._tasks or self._scope.is_closed:
             work.close()
             return False
-        task = self._runtime.spawn(self._run(name, work), name)
+        task = self._scope.background(self._run(name, work), name)
         self._tasks[name] = task
         return True
 
@@ -52,8 +52,7 @@ class Jobs:
 
     async def stop(self) -> None:
         """End all of them; no other begins."""
-        self._is_over = True
-        await cancel_and_wait(*self._tasks.values())
+        await self._scope.close()
         self._tasks.clear()
 
     async def _run(self, name: str, work: Coroutine[Any, Any, object]) -> None:

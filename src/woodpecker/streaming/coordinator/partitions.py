@@ -10,8 +10,8 @@ from functools import partial
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Account, Kind, Scheduler
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import TaskStopped, result_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.runtime.waves import in_pool, in_waves
 from woodpecker.log.rules.ids import MAX_NAME_CHARS, check_name
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
@@ -68,8 +68,8 @@ class Partitions:
         self._in_line = asyncio.Lock()
         self._in_progress = 0
         # The keys are a topic's vcid and its new number of partitions.
+        self._scope = Scope(self._runtime)
         self._changing: dict[tuple[int, int], asyncio.Task[list[VchannelRecord]]] = {}
-        self._is_stopped = False
         self._make = make
         self._delete = delete
         self._spread = spread
@@ -108,10 +108,10 @@ class Partitions:
     async def _shared(self, topic: VchannelRecord, count: int, work: Work) -> list[VchannelRecord]:
         """Thousands take longer than a caller waits, so a repeated call waits for the same work."""
         key = (topic.vcid, count)
-        if self._is_stopped:
+        if self._scope.is_closed:
             raise _left_to_another(topic.name)
         if key not in self._changing:
-            task = self._runtime.spawn(work(), f"partitions of {topic.name}")
+            task = self._scope.task(work(), f"partitions of {topic.name}")
             task.add_done_callback(partial(self._done, key))
             self._changing[key] = task
         try:
@@ -126,8 +126,7 @@ class Partitions:
 
     async def stop(self) -> None:
         """Cancel the creations and deletions that are under way, and begin no others."""
-        self._is_stopped = True
-        await cancel_and_wait(*self._changing.values())
+        await self._scope.close()
 
     async def _make_all(
         self, topic: VchannelRecord, begin: int, end: int, prepare: Prepare | None

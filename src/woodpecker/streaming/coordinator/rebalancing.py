@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import groupby
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.coordinator.assigning import Assigner
@@ -86,6 +86,7 @@ class Rebalancer:
         self._pchannels = pchannels
         self._catalog = catalog
         self._asked: RebalancePlan | None = None  # the running plan, if it is an operator's
+        self._scope = Scope(self._runtime)
         self._task: asyncio.Task[None] | None = None
         self._is_stopped = False
         self._latest, self._planned_ms = RebalancePlan(steps=(), processes=()), -math.inf
@@ -98,7 +99,7 @@ class Rebalancer:
     async def stop(self) -> None:
         """Begin no further step."""
         self._is_stopped = True
-        await cancel_and_wait(self._task)
+        await self._scope.close()
 
     async def run(self) -> None:
         """Start the plans that become due, until cancelled."""
@@ -282,7 +283,7 @@ class Rebalancer:
             self.fault = ""
         if steps:
             running = self._run(steps, reason, is_chosen=is_chosen)
-            self._task = self._runtime.spawn(running, "rebalance")
+            self._task = self._scope.background(running, "rebalance")
 
     async def _run(self, steps: Sequence[RebalanceStep], reason: str, *, is_chosen: bool) -> None:
         by_log = [list(some) for _, some in groupby(steps, lambda step: step.pchannel)]

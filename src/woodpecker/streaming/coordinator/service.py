@@ -12,7 +12,7 @@ from typing import cast
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Scheduler
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import (
     Conflict,
     Corrupt,
@@ -132,7 +132,7 @@ class Coordinator:
         self._leadership: CoordinatorTerm | None = None
         self._has_resigned = False
         self._term_ends = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
+        self._scope = Scope(self._runtime)
         self.fault: WoodpeckerError | None = None
         self.has_stood_by = False
 
@@ -149,7 +149,7 @@ class Coordinator:
     def start(self) -> None:
         """Stand, and lead when elected, until ``stop``."""
         self._stamps.listeners.append(self._end_term)
-        self._task = self._runtime.spawn(self._run(), f"coordinator at {self._address}")
+        self._scope.loop(self._run, f"coordinator at {self._address}")
 
     def resign(self) -> None:
         """Abdicate and never stand again, but keep telling clients who leads."""
@@ -161,8 +161,7 @@ class Coordinator:
 
     async def stop(self) -> None:
         """End in good order: a leader abdicates, and a stand-by follows at once."""
-        await cancel_and_wait(self._task)
-        self._task = None
+        await self._scope.clear()
 
     # --- what it answers ---
 

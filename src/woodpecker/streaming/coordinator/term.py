@@ -1,13 +1,13 @@
 """Wires together everything that a coordinator does while it leads."""
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from woodpecker.base.runtime.retry import Backoff
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.observability.names import Gauge
 from woodpecker.streaming import requests
@@ -112,7 +112,7 @@ class CoordinatorTerm:
             self.channels.catalog,
         )
         self.handlers = self._handlers()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._scope = Scope(self._runtime)
 
     def _handlers(self) -> Mapping[type[Request[Any]], Handler]:
         operations = Operations(
@@ -208,42 +208,33 @@ class CoordinatorTerm:
 
     def start(self) -> None:
         """Start all background tasks."""
-        work = {
-            "settings": self._read_settings(),
-            "pchannels": self.pchannels.run(),
-            "nodes": self.membership.run(),
-            "health": self.examiner.run(),
-            "departures": self.forgetter.run(),
-            "budget": self._budgeter.run(),
-            "map": self.publisher.run(),
-            "assignment": self.assigner.run(),
-            "channels": self.channels.run(),
-            "broadcasts": self.broadcasts.run(),
-            "replicas": self.replicas.run(),
-            "adoption": self.replicas.adopting.run(self.membership.all_statuses),
-            "rebalancing": self.rebalancer.run(),
-            "cuts": self._cuts.run(),
-            "gauges": self._show_gauges(),
+        loops: dict[str, Callable[[], Awaitable[None]]] = {
+            "settings": self._read_settings,
+            "pchannels": self.pchannels.run,
+            "nodes": self.membership.run,
+            "health": self.examiner.run,
+            "departures": self.forgetter.run,
+            "budget": self._budgeter.run,
+            "map": self.publisher.run,
+            "assignment": self.assigner.run,
+            "channels": self.channels.run,
+            "broadcasts": self.broadcasts.run,
+            "replicas": self.replicas.run,
+            "adoption": partial(self.replicas.adopting.run, self.membership.all_statuses),
+            "rebalancing": self.rebalancer.run,
+            "cuts": self._cuts.run,
+            "gauges": self._show_gauges,
         }
-        self._tasks = [
-            self._runtime.spawn(self._watched(name, task), f"coordinator {self.epoch}: {name}")
-            for name, task in work.items()
-        ]
+        for name, work in loops.items():
+            self._scope.loop(work, f"coordinator {self.epoch}: {name}")
 
     async def stop(self) -> None:
         """End the clients' streams and stop all background tasks."""
         self.publisher.end()
         try:
-            await cancel_and_wait(*self._tasks)
+            await self._scope.close()
         finally:
             await self.rebalancer.stop()
-
-    async def _watched(self, name: str, work: Awaitable[None]) -> None:
-        try:
-            await work
-        except Exception:
-            _log.exception("coordinator %d: %s failed", self.epoch, name)
-            raise
 
     async def _show_gauges(self) -> None:
         try:

@@ -5,9 +5,10 @@ import logging
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.security.passes import KEY_BYTES, SALT_BYTES, key_text
 from woodpecker.errors import InvalidRequest, NotFound, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.rules.staleness import StaleMetadata
@@ -48,7 +49,8 @@ class AccessRecords:
         self._notes = notes
         self._records = records
         self._runtime = runtime
-        self._following: asyncio.Task[None] | None = None
+        self._scope = Scope(runtime)
+        self._followed_ms = 0.0  # when the rules were last read by ``start`` or ``_follow``
         self._on_rules: Callable[[Rules], None] | None = None
         self._applied: Logins | None = None  # what the rules say that this member goes by
         # With a thousand users, decoding and comparing the rules at each poll would pause the member.
@@ -259,7 +261,8 @@ class AccessRecords:
             rules = await (self.make_safe() if needs_bucket else self._safe_despite_outage())
         self._on_rules = on_rules
         self._apply(rules)
-        self._following = self._runtime.spawn(self._follow(on_outdated), "follow who may do what")
+        self._followed_ms = self._runtime.monotonic_ms()
+        self._scope.loop(partial(self._follow, on_outdated), "follow who may do what")
 
     async def _safe_despite_outage(self) -> Rules:
         """Like ``make_safe``, but without the bucket, demand logins until a poll has read it."""
@@ -272,8 +275,7 @@ class AccessRecords:
 
     async def stop(self) -> None:
         """Follow no longer."""
-        await cancel_and_wait(self._following)
-        self._following = None
+        await self._scope.clear()
 
     def _apply(self, rules: Rules) -> None:
         if self._on_rules is not None:
@@ -300,13 +302,16 @@ class AccessRecords:
         self._apply(await self.make_safe() if self._is_laxer(rules) else rules)
 
     async def _follow(self, on_outdated: Callable[[], None]) -> None:
-        trouble, read_ms = "", self._runtime.monotonic_ms()
+        trouble = ""
         while True:
+            # This comes first, so that it also runs if a bug keeps restarting the loop.
+            if self._runtime.monotonic_ms() - self._followed_ms >= TRUSTED_MS:
+                on_outdated()
             await self._runtime.sleep_ms(FOLLOW_MS)
             try:
                 async with asyncio.timeout(RELOAD_S), self._applying:
                     await self._reload()
-                trouble, read_ms = "", self._runtime.monotonic_ms()
+                trouble, self._followed_ms = "", self._runtime.monotonic_ms()
             except (WoodpeckerError, TimeoutError) as error:
                 if (reason := str(error) or "the store does not answer") != trouble:
                     trouble = reason
@@ -315,8 +320,6 @@ class AccessRecords:
                         "effect for up to ten minutes: %s",
                         reason,
                     )
-                if self._runtime.monotonic_ms() - read_ms >= TRUSTED_MS:
-                    on_outdated()
 
     def _new_secret(self) -> str:
         return urlsafe_b64encode(self._random(32)).decode()

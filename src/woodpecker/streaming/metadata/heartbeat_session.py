@@ -87,7 +87,7 @@ class HeartbeatSession[R](Heartbeat[R]):
         sent_ms = self._runtime.monotonic_ms()
         taken = await self._records.change(self._key, decide)
         self._record, self._version, self._proven_ms = taken.record, taken.version, sent_ms
-        self._task = self._runtime.spawn(self._run(), f"beats of {self._what}")
+        self._scope.loop(self._run, f"beats of {self._what}")
         return taken.record
 
     async def stop(self, farewell: Callable[[R], R] | None = None) -> None:

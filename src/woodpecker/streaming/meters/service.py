@@ -1,10 +1,10 @@
 """Runs the meters of one node."""
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.meters.groups import GroupMeter
 from woodpecker.streaming.meters.mirrors import MirrorMeter
@@ -48,13 +48,13 @@ class Meters:
             "measure sinks": self.sinks.measure,
             "measure replicas": self.replicas.measure,
         }
-        self._tasks: list[asyncio.Task[None]] = [
-            runtime.spawn(self._repeat(what, work), what) for what, work in rounds.items()
-        ]
+        self._scope = Scope(runtime)
+        for what, work in rounds.items():
+            self._scope.loop(partial(self._repeat, what, work), what)
 
     async def close(self) -> None:
         """Stop measuring."""
-        await cancel_and_wait(*self._tasks)
+        await self._scope.close()
         await self._env.routing.close()
 
     async def _repeat(self, what: str, work: _Round) -> None:

@@ -1,14 +1,14 @@
 """Measures what a node's requests cost, and spaces its logs' blocks by ``core/cluster/bill.py``."""
 
-import asyncio
 import logging
 from collections import Counter, deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from weakref import WeakKeyDictionary
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.log.rules.costs import MONTH_S, RequestPrices
 from woodpecker.log.write.pacer import Pacer
 from woodpecker.log.write.writer import pacer_of
@@ -77,19 +77,19 @@ class Billing:
         self._counted: WeakKeyDictionary[Pacer, int] = WeakKeyDictionary()
         self._costs: dict[str, float] = {}  # of blocks, by pchannel
         self._has_warned = False
-        self._task: asyncio.Task[None] | None = None
+        self._scope = Scope(runtime)
         self.pacing = Pacing(linger_ms=self._linger_ms, max_cost_per_month=self._limit)
         self.own = None if spent is None else Bill(limit=self._limit)
         self.others: Bill | None = None
 
     def start(self) -> None:
         """Start measuring, if requests cost money. Calling it again does nothing."""
-        if self._spent is not None and self._task is None:
-            self._task = self._runtime.spawn(self._run(self._spent), "measure the bill")
+        if self._spent is not None and not self._scope:
+            self._scope.loop(partial(self._run, self._spent), "measure the bill")
 
     async def stop(self) -> None:
         """Stop measuring."""
-        await cancel_and_wait(self._task)
+        await self._scope.close()
 
     def hear(self, others: Bill | None, spacing: Spacing | None) -> None:
         """Note the coordinator's news, which takes effect with the next measurement."""

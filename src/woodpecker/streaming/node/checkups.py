@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.core.cluster.election import NOBODY
@@ -57,9 +57,9 @@ class Checkups:
         self._owners = owners
         self._links = links
         self._has_fault = has_fault
-        self._tasks = TaskSet(context.runtime)
+        self._scope = Scope(context.runtime)
         self._running: dict[str, asyncio.Task[None]] = {}
-        self._store = StoreProbe(context, self._tasks)
+        self._store = StoreProbe(context, self._scope)
         self._orders, self._epoch = HealthOrders(), 0
         self._ordered_ms = math.inf  # infinite while no orders are expected
         self._probed_ms = self._flooded_ms = -math.inf
@@ -77,7 +77,7 @@ class Checkups:
 
     async def stop(self) -> None:
         """Stop all probes."""
-        await cancel_and_wait(*self._tasks)
+        await self._scope.close()
 
     @property
     def report(self) -> HealthReport:
@@ -170,7 +170,7 @@ class Checkups:
 
     def _keep_running(self, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if name not in self._running:
-            task = self._running[name] = self._tasks.spawn(work(), name)
+            task = self._running[name] = self._scope.loop(work, name)
             task.add_done_callback(lambda _: self._running.pop(name))
 
     def _check_store(self) -> None:

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
 from woodpecker.errors import NotWritten
 from woodpecker.log.rules import disk_space
@@ -36,7 +37,7 @@ class NodeDisks:
         self._due_ms: dict[str, float] = {}
         self._lent_ms: dict[str, float] = {}
         self._stored_bytes: dict[str, int] = {}
-        self._growing: list[asyncio.Task[None]] = []
+        self._scope = Scope(runtime)
 
     async def look(self, storage: str, *, at_once: bool = False) -> tuple[DiskSpace | None, Room]:
         """Return the free space and the room, after measuring them if that is due."""
@@ -70,14 +71,12 @@ class NodeDisks:
             size_bytes = disk_space.set_aside_bytes(space, self._stored_bytes[storage])
             if size_bytes >= space.aside_bytes + room.round_bytes // 4:
                 # A cancelled call would go on in its thread, and could create the file after `stop`.
-                task = self._runtime.spawn(self.disks.set_aside(storage, size_bytes), "set aside")
-                self._growing.append(task)
-                task.add_done_callback(self._growing.remove)
+                task = self._scope.task(self.disks.set_aside(storage, size_bytes), "set aside")
                 await share_of(task)
 
     async def stop(self) -> None:
         """Give the space that is set aside back, once all logs are closed."""
-        await asyncio.gather(*self._growing)
+        await asyncio.gather(*self._scope)
         for storage, (_, last) in list(self._latest.items()):
             if not last.is_short or (space := await self.disks.measure(storage)) is None:
                 continue

@@ -5,9 +5,10 @@ opened the channel.
 """
 
 import logging
+from functools import partial
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.node.relay import Relay
 from woodpecker.streaming.requests import ScopeSubscription
@@ -25,7 +26,7 @@ class NewSubscriptions:
     def __init__(self, runtime: Runtime, relay: Relay | None) -> None:
         self._runtime = runtime
         self._relay = relay
-        self._tasks = TaskSet(runtime)
+        self._scope = Scope(runtime)
         self._due_ms: dict[int, float] = {}
 
     def note(self, vcid: int, channel: str) -> None:
@@ -33,15 +34,15 @@ class NewSubscriptions:
         if self._relay is None:
             return
         if vcid not in self._due_ms:
-            self._tasks.spawn(
-                self._report(self._relay, vcid, channel), f"subscriptions of {channel}"
+            self._scope.loop(
+                partial(self._report, self._relay, vcid, channel), f"subscriptions of {channel}"
             )
         self._due_ms[vcid] = self._runtime.monotonic_ms() + DELAY_MS
 
     async def close(self) -> None:
         """Drop the reports that are not sent yet."""
         self._relay = None
-        await cancel_and_wait(*self._tasks)
+        await self._scope.close()
 
     async def _report(self, relay: Relay, vcid: int, channel: str) -> None:
         request = ScopeSubscription(name=channel, vcid=vcid, subscription="", completes=True)

@@ -11,6 +11,7 @@ from typing import Any
 from woodpecker import Log, LogWriter
 from woodpecker.base.host.garbage import GARBAGE
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
     Conflict,
@@ -143,8 +144,9 @@ class PchannelOwner:
         self._effects: deque[_Effect] = deque()
         self._wake = asyncio.Event()
         self._rested = asyncio.Event()
+        self._scope = Scope(context.runtime)
         self._work: asyncio.Task[Event | None] | None = None
-        self._task = context.runtime.spawn(self._run(), f"owner of {name}")
+        self._task = self._scope.loop(self._run, f"owner of {name}")
         self._task.add_done_callback(lambda _: self._rested.set())
 
     # --- requests from the coordinator ---
@@ -276,7 +278,7 @@ class PchannelOwner:
 
         For a graceful shutdown, call ``release`` first.
         """
-        await cancel_and_wait(self._task, self._work)
+        await self._scope.close()
         await self._stop_leader(graceful=False)
 
     # --- the state machine ---
@@ -307,7 +309,7 @@ class PchannelOwner:
                 await self._wake.wait()
             effect = self._effects.popleft()
             name = f"{type(effect).__name__} of {self.name}"
-            self._work = self._context.runtime.spawn(self._carry_out(effect), name)
+            self._work = self._scope.task(self._carry_out(effect), name)
             outcome = (await asyncio.gather(self._work, return_exceptions=True))[0]
             self._work = None
             if isinstance(outcome, Exception):
@@ -509,7 +511,7 @@ class PchannelOwner:
         self._upkeep = Upkeep(self.leader, self._lost, replayed=self._unsaved)
         if self.leader.layout.cancelled:
             work = delete_cancelled_children(self.leader)
-            self._cleanup = self._context.runtime.spawn(work, f"unused children of {self.name}")
+            self._cleanup = self._scope.background(work, f"unused children of {self.name}")
         self._on_change()
 
     def _lost(self) -> None:

@@ -10,8 +10,9 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import SharedQuestions
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.errors import AlreadyExists, NotFound
 from woodpecker.log.cursor import cursors_of
 from woodpecker.log.replicas.places import LogPlace, Need, NoRoom
@@ -64,7 +65,7 @@ class Parts:
         self._context = context
         self._known: dict[_Key, _Known] = {}
         self._shared_read = SharedQuestions(context.runtime, self._read)
-        self._confirming = TaskSet(context.runtime)
+        self._confirming = Scope(context.runtime)
         self._written: dict[str, Bucket] = {}  # by the names of a quota
 
     async def answer(self, request: PutPart | GetPart) -> PartStored | PartData:
@@ -73,13 +74,13 @@ class Parts:
 
     async def close(self) -> None:
         """Stop the background work."""
-        await cancel_and_wait(*self._confirming)
+        await self._confirming.close()
 
     async def _confirm_later(self, confirm: Coroutine[Any, Any, None]) -> None:
         """Spare the client a round trip. It learns of a deleted channel when it lists its snapshot."""
-        task = self._confirming.spawn(confirm, "confirm a part")
+        task = self._confirming.task(confirm, "confirm a part")
         task.add_done_callback(mark_error_seen)
-        if len(list(self._confirming)) > MOST_CONFIRMING:
+        if len(self._confirming) > MOST_CONFIRMING:
             await task
 
     async def _put(self, request: PutPart) -> PartStored:

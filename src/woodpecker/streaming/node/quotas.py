@@ -7,7 +7,7 @@ from dataclasses import replace
 from msgspec import Struct
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access.grants import Quota, Rules, possible_topic, quotas_of
@@ -99,7 +99,7 @@ class Quotas:
         self._authorizer = authorizer
         self._runtime = runtime
         self._catalog = catalog
-        self._tasks = TaskSet(runtime)
+        self._scope = Scope(runtime)
         self._known: dict[int, Accounts] = {}  # by vcid
         self._known_for: Rules | None = None
         self._looking: set[int] = set()  # vcids whose records are being read
@@ -136,7 +136,7 @@ class Quotas:
         if topic is None and vcid not in self._looking and len(self._looking) < LOOKUPS_AT_ONCE:
             self._looking.add(vcid)
             lookup = find_topic(self._authorizer, self._catalog, vcid, name)
-            task = self._tasks.spawn(lookup, f"topic of {name}")
+            task = self._scope.background(lookup, f"topic of {name}")
             task.add_done_callback(lambda _: self._looking.discard(vcid))
         return topic
 

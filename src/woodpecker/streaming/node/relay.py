@@ -1,9 +1,9 @@
 """A node's AssignmentService, which forwards everything to the current coordinator."""
 
-import asyncio
 from typing import Any
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import frames
 from woodpecker.streaming.codec.records import COORDINATOR
@@ -55,12 +55,10 @@ class Relay:
         Raises: the same errors as ``assign``.
         """
         coordinator = (await self._coordinator()).discover()
-        tasks = [
-            self._runtime.spawn(_pass_on(stream, coordinator, cuts=True), "relay up"),
-            self._runtime.spawn(_pass_on(coordinator, stream), "relay down"),
-        ]
+        scope = Scope(self._runtime, on_failure=lambda _: coordinator.cut())
+        scope.background(_pass_up(stream, coordinator), "relay up")
         try:
-            await tasks[1]
+            await scope.task(_pass_on(coordinator, stream), "relay down")
         except Refused as error:
             if error.refusal.kind is ErrorCode.NOT_LEADER:
                 self._address = error.refusal.address
@@ -68,10 +66,8 @@ class Relay:
                 self._address = ""
             raise
         finally:
-            for task in tasks:
-                task.cancel()
             coordinator.cut()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await scope.close()
 
     def forget_coordinator(self) -> None:
         """Look the coordinator up again before the next request."""
@@ -91,20 +87,14 @@ class Relay:
         return self._dialer.endpoint(self._address)
 
 
-async def _pass_on[Frame](
-    source: Stream[Any, Frame], target: Stream[Frame, Any], *, cuts: bool = False
-) -> None:
-    """Copy frames from ``source`` to ``target`` until ``source`` ends.
-
-    Args:
-        cuts: cut ``target`` if either stream is cut, so that nobody waits for a response that will
-            never come.
-    """
+async def _pass_up[Frame](client: Stream[Any, Frame], coordinator: Stream[Frame, Any]) -> None:
     try:
-        while (frame := await source.receive()) is not None:
-            await target.send(frame)
+        await _pass_on(client, coordinator)
     except Refused:
-        if cuts:
-            target.cut()
-        raise
+        coordinator.cut()
+
+
+async def _pass_on[Frame](source: Stream[Any, Frame], target: Stream[Frame, Any]) -> None:
+    while (frame := await source.receive()) is not None:
+        await target.send(frame)
     await target.close()

@@ -1,6 +1,5 @@
 """The lifecycle that the server sides of Produce, Consume and Work streams share."""
 
-import asyncio
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
@@ -9,6 +8,7 @@ from functools import partial
 from math import inf
 
 from woodpecker.base.runtime.scheduler import Account, Kind
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.frames import Closed, Moved
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
@@ -34,7 +34,7 @@ class ServedStream[Down, Up](ABC):
         self._kind = kind
         self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
         self._outbox = Outbox(stream, leader.context.budget.memory)
-        self._receiving: asyncio.Task[None] | None = None
+        self._scope = Scope(leader.runtime, on_failure=lambda _: self._abort())
         self._scheduler, self._account = leader.context.scheduler, Account()
         self._prepaid_us = self._ahead_us = 0
         self._turn_ms = -inf  # when its last turn began
@@ -51,7 +51,7 @@ class ServedStream[Down, Up](ABC):
         self._outbox.put(ready)
         number = self._leader.join(self)
         name = f"receive a {self._kind} stream"
-        self._receiving = self._leader.runtime.spawn(self._receive_to_the_end(), name)
+        self._scope.background(self._receive_to_the_end(), name)
         try:
             await self._outbox.run()
         finally:
@@ -62,6 +62,11 @@ class ServedStream[Down, Up](ABC):
             await self._receive_all()
         except Exception as error:  # noqa: BLE001  the log says why, the client sees a cut
             self._fail(error)
+
+    def _abort(self) -> None:
+        """End the stream after a bug in one of its tasks, so that the client opens another."""
+        self._stream.cut()
+        self._outbox.end()
 
     def _fail(self, error: Exception) -> None:
         # A refusal means that the client has disconnected.

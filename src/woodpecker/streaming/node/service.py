@@ -10,6 +10,7 @@ from typing import Any, cast
 from woodpecker import Client, __version__
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Kind, Scheduler
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.metadata.base import MetadataStore
@@ -169,7 +170,7 @@ class StreamingNode:
     ) -> None:
         records = StreamRecords(store, runtime)
         self.node, self.address, self.zone = node, address, zone
-        self._host, self._claim = host, claim
+        self._host, self._claim, self._forgetting = host, claim, Scope(runtime)
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
         self.catalog = NodeCatalog(records, runtime, self.relay)
         self.lost = asyncio.Event()  # set when the node has lost its record for good
@@ -401,6 +402,7 @@ class StreamingNode:
         for owner in list(self._owners.values()):
             await owner.close()
         self._owners.clear()
+        await asyncio.gather(*self._forgetting, return_exceptions=True)
         await self.transactions.close()
         await self._children.close()
 
@@ -606,7 +608,7 @@ class StreamingNode:
         for name, owner in list(self._owners.items()):
             if owner.is_unknown:
                 del self._owners[name]
-                self._context.runtime.spawn(owner.close(), f"forget {name}")
+                self._forgetting.background(owner.close(), f"forget {name}")
 
     def _release(self, request: requests.Release) -> frames.PchannelStatus:
         self._check_incarnation(request.incarnation)

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import TaskStopped, result_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.runtime.waves import together
 from woodpecker.errors import Conflict, InvalidRequest, NotWritten, Unavailable, WoodpeckerError
 from woodpecker.log.continuation import create_continuation, is_unused_continuation
@@ -75,7 +75,8 @@ class Splitting:
         self._env = leader.context.client.environment
         self._token = leader.runtime.token()
         self._splits: list[Split] = []
-        self._task = leader.runtime.spawn(self._run(), f"split of {leader.name}")
+        self._scope = Scope(leader.runtime)
+        self._task = self._scope.background(self._run(), f"split of {leader.name}")
 
     async def wait(self) -> None:
         """Wait until the split is decided. Raises: Refused: it has failed, or may have."""
@@ -88,7 +89,7 @@ class Splitting:
 
     async def stop(self) -> None:
         """Give up. The next leader finds out whether the split was decided [C205]."""
-        await cancel_and_wait(self._task)
+        await self._scope.close()
 
     async def _run(self) -> Refusal | None:
         try:

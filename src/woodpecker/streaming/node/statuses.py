@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.overload import (
@@ -68,17 +68,16 @@ class Statuses:
         self._streams += 1
         number = self._streams
         changed = self._changed[number] = asyncio.Event()
-        spawn = self._context.runtime.spawn
-        tasks = [
-            spawn(self._tell(outbox, changed), "tell status"),
-            spawn(self._hear(stream, outbox), "watch a Status stream"),
-            spawn(self._beat(changed), "beats of a Status stream"),
-        ]
+        # After a bug, the coordinator opens a new stream, which begins with the whole status.
+        scope = Scope(self._context.runtime, on_failure=lambda _: outbox.end())
+        scope.background(self._tell(outbox, changed), "tell status")
+        scope.background(self._hear(stream, outbox), "watch a Status stream")
+        scope.background(self._beat(changed), "beats of a Status stream")
         try:
             await outbox.run()
         finally:
             del self._changed[number]
-            await cancel_and_wait(*tasks)
+            await scope.close()
 
     async def _tell(self, outbox: Outbox[frames.NodeStatus], changed: asyncio.Event) -> None:
         told: dict[str, frames.PchannelStatus] = {}

@@ -5,7 +5,8 @@ from contextlib import suppress
 from itertools import cycle
 from typing import Any
 
-from woodpecker.base.runtime.tasks import TaskSet, mark_error_seen
+from woodpecker.base.runtime.scope import Scope
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.errors import AlreadyExists, Conflict, Unavailable, WoodpeckerError
 from woodpecker.log.formats import keys
 from woodpecker.log.metadata.base import NO_VERSION
@@ -29,9 +30,9 @@ class StoreProbe:
         tasks: runs the requests. The caller cancels what is left of them.
     """
 
-    def __init__(self, context: NodeContext, tasks: TaskSet) -> None:
+    def __init__(self, context: NodeContext, scope: Scope) -> None:
         self._context = context
-        self._tasks = tasks
+        self._scope = scope
         self._numbers = cycle(range(NAMES))
         self._streak: tuple[bool, bool] | None = None
         self._since_ms = 0.0
@@ -76,11 +77,11 @@ class StoreProbe:
         key = keys.health_probe(self._context.node, next(self._numbers))
         with suppress(AlreadyExists):
             await objects.create(key, bytes(PROBE_BYTES))
-        deletion = self._tasks.spawn(objects.delete([key]), "delete a probe")
+        deletion = self._scope.task(objects.delete([key]), "delete a probe")
         deletion.add_done_callback(mark_error_seen)
 
     async def _within_limit(self, request: Coroutine[Any, Any, object], what: str) -> None:
-        task = self._tasks.spawn(request, "request of a probe")
+        task = self._scope.task(request, "request of a probe")
         task.add_done_callback(mark_error_seen)
         # Counting short waits makes the limit grow while this process gets too little CPU time.
         for _ in range(LIMIT_MS // STEP_MS):

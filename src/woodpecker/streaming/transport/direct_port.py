@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.thread_starts import in_thread, patiently
 from woodpecker.base.security.credentials import Access
 from woodpecker.base.security.tls import client_context, lasting_context, server_context
@@ -30,6 +31,7 @@ class DirectPort:
         self._server: asyncio.Server | None = None
         self._ports = ""
         self._offers: dict[bytes, tuple[GrpcRoute, bytes]] = {}
+        self._scope = Scope(runtime)
         self._greeting: dict[Direct, asyncio.Task[None]] = {}
 
     async def listen(self, beside: str, port: int) -> None:
@@ -76,7 +78,7 @@ class DirectPort:
 
     def _accept(self) -> Direct:
         direct = Direct()
-        self._greeting[direct] = self._runtime.spawn(self._greet(direct), "greet a connection")
+        self._greeting[direct] = self._scope.background(self._greet(direct), "greet a connection")
         return direct
 
     async def _greet(self, direct: Direct) -> None:

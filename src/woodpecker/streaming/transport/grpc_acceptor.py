@@ -23,6 +23,7 @@ import grpc.aio
 
 from woodpecker.base.runtime.grpc_wakeups import drain_grpc_wakeups
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.transport.grpc_settings import Options
 
 AT_ONCE = 32
@@ -70,7 +71,7 @@ class _Calls:
 
     def __init__(self, request: Callable[[], Coroutine[Any, Any, Any]], runtime: Runtime) -> None:
         self._request, self._runtime = request, runtime
-        self._open: set[asyncio.Task[None]] = set()
+        self._scope = Scope(runtime)
         self._arrived: deque[Any] = deque()
         self._unclaimed = 0
         self._wanted: _Prompt | None = None
@@ -79,8 +80,7 @@ class _Calls:
     def next(self) -> _Prompt:
         while self._unclaimed < AT_ONCE:
             self._unclaimed += 1
-            self._open.add(task := self._runtime.spawn(self._accept(), "accept a call"))
-            task.add_done_callback(self._open.discard)
+            self._scope.background(self._accept(), "accept a call")
         wanted = self._wanted = _Prompt()
         self._hand_out()
         return wanted

@@ -16,8 +16,8 @@ from woodpecker.base.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.base.runtime.grpc_wakeups import drain_grpc_wakeups
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.base.security.credentials import Access
 from woodpecker.base.security.keyring import Keyring
 from woodpecker.base.security.tls import speaks_tls, state_of, why_refused
@@ -92,6 +92,7 @@ class GrpcDialer:
         self.identity = Identity(runtime, access, keyring)
         issuer = None if keyring else TokenFunction(tokens) if tokens else issuer_of(access)
         self.tokens = None if issuer is None else TokenKeeper(issuer, runtime, self._renew_streams)
+        self._renewals = Scope(runtime)
         self._renewing: dict[str, asyncio.Task[None]] = {}  # by address
         self._channels: dict[str, grpc.aio.Channel] = {}  # least recently used first
         self._former: list[grpc.aio.Channel] = []  # their certificates have since changed
@@ -99,8 +100,8 @@ class GrpcDialer:
         self._level = level
         if level is not None:
             level.add(self._count_channels)
-        self._tasks = TaskSet(runtime)
-        self._watches = TaskSet(runtime)
+        self._tasks = Scope(runtime)
+        self._watches = Scope(runtime)
         self._streams: dict[int, GrpcStream] = {}
         self._made = 0
         self.is_closed = False
@@ -116,7 +117,7 @@ class GrpcDialer:
             stream.cut()
         if self.tokens is not None:
             await self.tokens.close()
-        await cancel_and_wait(*self._renewing.values())
+        await self._renewals.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         for channel in (*self._channels.values(), *self._former):
             await channel.close()
@@ -175,7 +176,7 @@ class GrpcDialer:
             if is_idle or rank >= MOST_UNUSED_CHANNELS:
                 closing.append(self._channels.pop(address))
         for channel in closing:
-            self._tasks.spawn(channel.close(), "close an unused channel")
+            self._tasks.background(channel.close(), "close an unused channel")
 
     def _count_channels(self) -> int:
         return len(self._channels) + len(self._former)
@@ -195,7 +196,7 @@ class GrpcDialer:
         for stream in self._streams.values():
             if stream.token not in ("", token) and stream.address not in self._renewing:
                 work = self._renew_at(stream.address, token)
-                self._renewing[stream.address] = self.runtime.spawn(work, "renew streams")
+                self._renewing[stream.address] = self._renewals.background(work, "renew streams")
 
     async def _renew_at(self, address: str, token: str) -> None:
         streams = [
@@ -222,7 +223,7 @@ class GrpcDialer:
         gRPC cannot cancel such a watch, and logs a traceback if it ends after its event loop. So it
         outlives a caller that is cancelled, and ``close`` waits for it.
         """
-        watch = self._watches.spawn(channel.wait_for_state_change(state), "watch a connection")
+        watch = self._watches.task(channel.wait_for_state_change(state), "watch a connection")
         # A watch fails or is cancelled only if the channel is closed, which its state then shows.
         await share_of(asyncio.gather(watch, return_exceptions=True))
 
@@ -268,15 +269,17 @@ class GrpcDialer:
         self._streams[number] = stream
 
         async def main() -> None:
-            tasks = [self.runtime.spawn(work, f"write {stream.what}") for work in others]
+            writers = Scope(self.runtime, on_failure=lambda _: stream.cut())
+            for work in others:
+                writers.background(work, f"write {stream.what}")
             try:
                 await read
             finally:
                 # gRPC never finishes a write if its call is cancelled while it connects.
-                await cancel_and_wait(*tasks)
+                await writers.close()
                 del self._streams[number]
 
-        self._tasks.spawn(main(), f"carry {stream.what}")
+        self._tasks.background(main(), f"carry {stream.what}")
 
 
 class GrpcEndpoint:

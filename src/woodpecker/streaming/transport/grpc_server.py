@@ -16,8 +16,9 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2
 from woodpecker.base.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Kind
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.base.security.credentials import Access
 from woodpecker.base.security.keyring import Keyring
@@ -81,7 +82,7 @@ class GrpcServer:
         self.settings = settings
         self._runtime = runtime
         self._services = Services()
-        self._tasks = TaskSet(runtime)
+        self._scope = Scope(runtime)
         self._encoding_work = WorkBudget()
         self._data = SharedData(STREAMS[StreamKind.CONSUME].down)
         self._ends: dict[int, _ServerEnd] = {}
@@ -146,7 +147,7 @@ class GrpcServer:
             await self._server.start()  # gRPC releases the port only of a server that has started
         for end in list(self._ends.values()):
             end.cut()
-        await cancel_and_wait(*self._tasks)
+        await self._scope.clear()
         self._data.forget()
         await self._direct.close()
         await self._server.stop(GOODBYE_S)
@@ -203,7 +204,7 @@ class GrpcServer:
         try:
             request = method.read_request(data)
             await self._services.wait_for_turn(request)
-            task = self._tasks.spawn(self._services.answer(request), f"answer {method.path}")
+            task = self._scope.task(self._services.answer(request), f"answer {method.path}")
             task.add_done_callback(mark_error_seen)  # the caller may be gone by then
             return method.encode_reply(await share_of(task))
         except Refused as error:
@@ -240,8 +241,8 @@ class GrpcServer:
         self._made += 1
         number = self._made
         self._ends[number] = end
-        self._tasks.spawn(self._work(kind, end), f"serve {kind}")
-        reading = self._tasks.spawn(end.read(self._runtime), f"read {kind}")
+        self._scope.background(self._work(kind, end), f"serve {kind}")
+        reading = self._scope.background(end.read(self._runtime), f"read {kind}")
         try:
             with (
                 self._sessions.limit(end, _session_of(context)),

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.security.tokens import FixedToken, Issuer, TokenLogin, expiry_s
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -40,13 +40,14 @@ class TokenKeeper:
         self._error: WoodpeckerError | None = None
         self._is_wanted = asyncio.Event()
         self._looked = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
+        self._scope = Scope(runtime)
         self._is_closed = False
 
     async def token(self) -> str:
         """Return the token to send. Only the server decides that it has expired. Raises: Refused."""
         if not self._is_valid and not self._is_closed:
-            self._task = self._task or self._runtime.spawn(self._follow(), "renew the token")
+            if not self._scope:
+                self._scope.loop(self._follow, "renew the token")
             if self._error is None:
                 self._is_wanted.set()
             await self._looked.wait()
@@ -66,7 +67,7 @@ class TokenKeeper:
     async def close(self) -> None:
         """Stop renewing, and release the calls that wait for a token."""
         self._is_closed = True
-        await cancel_and_wait(self._task)
+        await self._scope.close()
         self._error = Unavailable("this client is closed")
         self._looked.set()
 

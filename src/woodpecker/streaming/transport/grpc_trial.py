@@ -11,6 +11,7 @@ import grpc.aio
 
 from woodpecker.base.runtime.forks import use_threads_of
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
 from woodpecker.streaming.transport.grpc_settings import Options
 
@@ -63,7 +64,7 @@ async def _tried_acceptor(runtime: Runtime) -> MakeServer:
                 await asyncio.gather(*(call(b"") for _ in range(CALLS)))
     finally:
         # gRPC ignores a cancellation while it stops a server, so a plain timeout would hang.
-        stopping = runtime.spawn(server.stop(None), "end the trial of gRPC")
+        stopping = Scope(runtime).task(server.stop(None), "end the trial of gRPC")
         try:
             await asyncio.wait_for(share_of(stopping), TIMEOUT_S)
         except TimeoutError:

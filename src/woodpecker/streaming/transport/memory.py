@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.auth.authorizer import INSIDE, ON_BEHALF, PRINCIPAL, Principal
 from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
@@ -158,7 +158,7 @@ class MemoryServer:
         self._network = network
         self._runtime = runtime
         self._context = contextvars.copy_context()
-        self._tasks: dict[int, asyncio.Task[Any]] = {}
+        self._scope = Scope(runtime)
         self._lines: dict[int, _Line] = {}
         self._made = 0
 
@@ -168,12 +168,12 @@ class MemoryServer:
         number = self._made
 
         def forget(_: object) -> None:
-            del self._tasks[number], self._lines[number]
+            del self._lines[number]
 
         self._lines[number] = line
         context = self._context.copy()
         context.run(PRINCIPAL.set, line.maker.caller.acting_for(ON_BEHALF.get()))
-        self._tasks[number] = task = context.run(self._runtime.spawn, work, name)
+        task = context.run(self._scope.background, work, name)
         task.add_done_callback(forget)
 
     async def close(self) -> None:
@@ -181,7 +181,7 @@ class MemoryServer:
         self._network.forget_server(self)
         for line in list(self._lines.values()):
             line.cut()
-        await cancel_and_wait(*self._tasks.values())
+        await self._scope.clear()
 
 
 class MemoryDialer:

@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from woodpecker.base.runtime.retry import Backoff, with_retries
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Conflict, OutcomeUnknown, OutOfRange, Unavailable, WoodpeckerError
 from woodpecker.tables.arrow.registry import RegistryDecoder
 from woodpecker.tables.arrow.rows import BATCH_BYTES, Rows
@@ -93,12 +93,10 @@ class Sink:
 
     async def run(self) -> Appended:
         """See ``Channel.to_iceberg``."""
-        heartbeats = self.runtime.spawn(self.reporter.send_heartbeats(), "heartbeats of a sink")
         try:
-            try:
+            async with Scope(self.runtime) as scope:
+                scope.loop(self.reporter.send_heartbeats, "heartbeats of a sink")
                 await self._copy()
-            finally:
-                await cancel_and_wait(heartbeats)
         except (Exception, asyncio.CancelledError) as error:
             # A start with the wrong options says nothing about the sink that has the right ones.
             if self.has_started or isinstance(error, OutOfRange):

@@ -7,7 +7,7 @@ from typing import Self
 
 from woodpecker.base.runtime.prefetch import closing
 from woodpecker.base.runtime.retry import with_retries
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Corrupt, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.export.export_output import Advance, Earlier, Output, Parts
 from woodpecker.log.export.import_file import Frames
@@ -38,6 +38,7 @@ class Uploads:
         self._place = place
         self._backup = backup
         self._count = 0
+        self._scope = Scope(place.runtime)
         self._running: deque[tuple[int, asyncio.Task[int]]] = deque()
 
     async def add(self, data: Buffer) -> Chunk:
@@ -51,7 +52,7 @@ class Uploads:
         chunk = Chunk(self._backup, self._count, len(data), records.digest_of(data))
         self._count += 1
         self.sent_bytes += chunk.size
-        task = self._place.runtime.spawn(self._write(chunk, data), "upload of a backup")
+        task = self._scope.task(self._write(chunk, data), "upload of a backup")
         self._running.append((chunk.size, task))
         # Lets the request begin, because the caller may not wait for anything for a while.
         await self._place.runtime.sleep_ms(0)
@@ -98,7 +99,7 @@ class Uploads:
 
     async def close(self) -> None:
         """Cancel what is under way."""
-        await cancel_and_wait(*(task for _, task in self._running))
+        await self._scope.clear()
 
     async def _wait_for_oldest(self) -> None:
         try:

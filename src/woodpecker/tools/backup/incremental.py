@@ -8,7 +8,7 @@ from dataclasses import asdict, replace
 from functools import partial
 
 from woodpecker.app.store.marker import store_id_in
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt, Unavailable, WoodpeckerError
 from woodpecker.log.client import Client
@@ -145,12 +145,13 @@ async def _running(
     )
     (running,) = (run for run in (await place.change(begin)).running if run.token == token)
     uploads = Uploads(place, running.name)
-    renewing = place.runtime.spawn(_keep_renewing(place, running.name), "heartbeat of a backup")
+    scope = Scope(place.runtime)
+    scope.loop(partial(_keep_renewing, place, running.name), "heartbeat of a backup")
     try:
         try:
             yield running, uploads
         finally:
-            await cancel_and_wait(renewing)
+            await scope.close()
             await uploads.close()
     except BaseException as error:
         # This only lets the next pruning free the space without waiting for an hour.

@@ -3,8 +3,7 @@
 import asyncio
 import gc
 
-from woodpecker.base.runtime.runtime import SystemRuntime
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
+from woodpecker.base.runtime.tasks import cancel_and_wait, mark_error_seen
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -65,15 +64,3 @@ async def test_errors_are_neither_raised_nor_logged():
     await cancel_and_wait(stopped)
     del stopped, unwatched, cancelled
     gc.collect(0)
-
-
-@on_virtual_time
-async def test_a_set_holds_running_tasks_in_the_order_of_their_start():
-    tasks = TaskSet(SystemRuntime())
-    running = [tasks.spawn(asyncio.Event().wait(), str(number)) for number in range(20)]
-    failing = tasks.spawn(fail(), "failing")
-    await asyncio.sleep(1)
-    assert isinstance(failing.exception(), ValueError)
-    assert list(tasks) == running
-    await cancel_and_wait(*tasks)
-    assert not list(tasks)

@@ -72,7 +72,7 @@ async def test_two_of_two_and_a_refusal_that_names_who_is_missing_and_why() -> N
         await stopped.session.stop()
         await cell.runtime.sleep_ms(3 * BEAT_MS)
         assert names(await directory.choose(LOG)) == {"n2", "n4"}
-        dead.session._task.cancel()  # type: ignore[union-attr]  # as kill -9 would
+        dead.session._scope.cancel()  # as kill -9 would
         await watch(cell, directory, DEAD_AFTER_MS - 2_000)
         with pytest.raises(Unavailable) as refused:
             await watch(cell, directory, DEAD_AFTER_MS)

@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from woodpecker.base.host.machine import open_files_limit
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.threads import Lane, post
 from woodpecker.errors import (
     Closed,
@@ -154,6 +155,7 @@ class FileWriter:
         self._descriptor_wait: asyncio.Task[None] | None = None
         self._submitted_bytes = appender.position.offset
         self._failure: Callable[[], WoodpeckerError] | None = None
+        self._scope = Scope(disk.runtime)
         self._watch: asyncio.Task[None] | None = None
         self._spare_timer: asyncio.TimerHandle | None = None
         self._has_begun = False
@@ -276,7 +278,7 @@ class FileWriter:
         self._held.append(job)
         self._start_deadline_watch()
         if self._descriptor_wait is None or self._descriptor_wait.done():
-            self._descriptor_wait = self._disk.runtime.spawn(
+            self._descriptor_wait = self._scope.background(
                 self._wait_for_descriptors(), "file-descriptors"
             )
 
@@ -366,7 +368,7 @@ class FileWriter:
 
     def _start_deadline_watch(self) -> None:
         if self._watch is None or self._watch.done():
-            self._watch = self._disk.runtime.spawn(self._watch_deadlines(), "file-deadlines")
+            self._watch = self._scope.loop(self._watch_deadlines, "file-deadlines")
 
     async def _watch_deadlines(self) -> None:
         """Fail the writer if a hanging disk holds a block too long. Ends when none is pending."""
@@ -431,9 +433,7 @@ class FileWriter:
         self._is_released = True
         self._appender.room.on_short = ignore_size
         self._disk.released(self)
-        for task in (self._watch, self._descriptor_wait):
-            if task is not None:
-                task.cancel()
+        self._scope.cancel()
         path = self._appender.file.path
         try:
             async with asyncio.timeout(self._timeout_ms / 1000):

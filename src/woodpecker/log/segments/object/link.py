@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Callable
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait, mark_error_seen
+from woodpecker.base.runtime.scope import Scope
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.errors import AlreadyExists, OutcomeUnknown
 from woodpecker.log.rules import hedging
 from woodpecker.log.rules.window import MOST_WRITING_SLOTS, Window, after_request
@@ -64,11 +65,12 @@ class BucketLink:
     async def _create_hedged(
         self, key: str, data: Buffer, delay_ms: float, may_repeat: Callable[[], bool]
     ) -> None:
+        scope = Scope(self._runtime)
         requests: list[asyncio.Task[str]] = []
         has_news = asyncio.Event()
 
         def send() -> None:
-            requests.append(self._runtime.spawn(self._objects.create(key, data), f"create {key}"))
+            requests.append(scope.task(self._objects.create(key, data), f"create {key}"))
             requests[-1].add_done_callback(mark_error_seen)
             requests[-1].add_done_callback(lambda _: has_news.set())
 
@@ -86,7 +88,7 @@ class BucketLink:
                 has_news.clear()
         finally:
             timer.cancel()
-            await cancel_and_wait(*(request for request in requests if not request.done()))
+            await scope.close()
 
 
 def _has_succeeded(requests: list[asyncio.Task[str]]) -> bool:

@@ -11,7 +11,7 @@ from functools import partial
 
 from woodpecker.base.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.log.formats import endmark, keys
 from woodpecker.log.formats.block import HEADER_BYTES, Block, BlockHeader, parse_header
@@ -234,14 +234,12 @@ class ObjectSource(ReadsAhead):
         """Ask for the blocks from ``count`` on, in growing rounds, until one is missing or ``limit`` exist."""
         at_once = 2
         while count < limit:
-            probes = [
-                self._runtime.spawn(self._objects.head(self._key(number)), "probe")
-                for number in range(count, count + at_once)
-            ]
-            try:
+            async with Scope(self._runtime) as scope:
+                probes = [
+                    scope.task(self._objects.head(self._key(number)), "probe")
+                    for number in range(count, count + at_once)
+                ]
                 found = await asyncio.gather(*probes)
-            finally:
-                await cancel_and_wait(*probes)
             for info in found:
                 if info is None or endmark.is_mark_size(info.size):
                     return count

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import Backoff, delay_ms
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import (
     AlreadyExists,
     Closed,
@@ -73,7 +73,7 @@ class ObjectSegmentWriter:
         self._timeout_ms = timeout_ms
         self._pipeline = rules.Pipeline()
         self._sent: dict[int, _Sent] = {}
-        self._tasks = TaskSet(runtime)
+        self._scope = Scope(runtime)
         self._last_trouble = ""
         self._ended: WoodpeckerError | None = None  # the error for blocks submitted after the end
         self._is_watched = False
@@ -135,7 +135,7 @@ class ObjectSegmentWriter:
         self._fail_from(0, lambda _number: gone)
         if self._tail is not None:
             self._tail.close()
-        await cancel_and_wait(*self._tasks)
+        await self._scope.close()
 
     # --- effects ---
 
@@ -312,15 +312,16 @@ class ObjectSegmentWriter:
                 future.exception()
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        task = self._tasks.spawn(work, f"segment {self._segment.id}: {name}")
+        task = self._scope.background(work, f"segment {self._segment.id}: {name}")
         task.add_done_callback(self._on_done)
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
         # ``asyncio.run`` cancels all tasks at its end, and then waits for whoever closes the writer.
-        if task.cancelled():
+        if task.cancelled() or task.exception() is not None:
             self._is_watched = False
             if self._sent:
-                self._give_up(f"{self._where()}: this writer's task was cancelled")
+                how = "was cancelled" if task.cancelled() else "has failed"
+                self._give_up(f"{self._where()}: this writer's task {how}")
 
     def _key(self, number: int) -> str:
         return keys.block(self._log_id, self._segment.id, number)

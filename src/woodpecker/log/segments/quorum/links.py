@@ -10,8 +10,9 @@ from typing import Protocol
 
 from woodpecker.base.runtime.retry import delay_ms
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.errors import (
     ALL_ERRORS,
     Closed,
@@ -94,7 +95,7 @@ class Peer:
         self._watching: asyncio.Task[None] | None = None  # waits for the link to close
         self._outcome: asyncio.Future[None] | None = None  # the connection attempt being awaited
         self._is_pausing = False
-        self._closing = TaskSet(links.runtime)
+        self._scope = Scope(links.runtime)
 
     @property
     def is_usable(self) -> bool:
@@ -162,7 +163,7 @@ class Peer:
             self._links.nodes.failed(self.member.node)
             if self._watching is not None:
                 self._watching.cancel()  # reconnect without waiting for the close
-        self._closing.spawn(link.close(), f"close link to {self.member.node}")
+        self._scope.background(link.close(), f"close link to {self.member.node}")
 
     def is_unreachable(self, now_ms: float) -> bool:
         """Whether there has been no link for some time."""
@@ -239,7 +240,7 @@ class Peer:
 
     async def close(self) -> None:
         """Close the link."""
-        await cancel_and_wait(self._task, *self._closing)
+        await self._scope.close()
         if self.link is not None:
             link, self.link = self.link, None
             await link.close()
@@ -250,7 +251,7 @@ class Peer:
     def _run(self) -> None:
         is_running = self._task is not None and not self._task.done()
         if not (is_running or self.is_gone or self._links.is_closed):
-            self._task = self._links.runtime.spawn(self._keep(), f"link to {self.member.node}")
+            self._task = self._scope.loop(self._keep, f"link to {self.member.node}")
 
     async def _keep(self) -> None:
         """Reconnect for as long as the link is needed. An open link is always kept."""
@@ -270,7 +271,9 @@ class Peer:
         link = await self._connect()
         if link is None:
             return False
-        self._watching = runtime.spawn(link.wait_closed(), f"watch link to {self.member.node}")
+        self._watching = self._scope.background(
+            link.wait_closed(), f"watch link to {self.member.node}"
+        )
         await asyncio.gather(self._watching, return_exceptions=True)
         if self.link is link:
             self._lose("the connection broke")

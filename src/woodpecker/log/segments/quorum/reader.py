@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.runtime.waves import together
 from woodpecker.errors import (
     Closed,
@@ -121,10 +121,10 @@ class QuorumSource:
         while shown.blocks:
             last = shown.blocks[-1].header
             max_bytes = min(2 * max_bytes, MOST_BYTES)
-            coming: asyncio.Task[_Shown] | None = None
+            scope, coming = Scope(self._runtime), None
             if last.number < self._last(shown):
                 work = self._fetch(last.number + 1, last.end_seq, last.digest, max_bytes)
-                coming = self._runtime.spawn(work, "prefetch")
+                coming = scope.task(work, "prefetch")
             try:
                 for block in shown.blocks:
                     self._take(block)
@@ -133,7 +133,7 @@ class QuorumSource:
                     return
                 shown = await coming
             finally:
-                await cancel_and_wait(coming)
+                await scope.close()
 
     async def visible_end(self) -> int:
         """Return the seq after the last visible entry."""

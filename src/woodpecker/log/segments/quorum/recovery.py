@@ -12,7 +12,7 @@ from dataclasses import field
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Closed, Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.formats.block import Block
 from woodpecker.log.formats.messages import Fence, Repair, Upload, Voted
@@ -86,11 +86,11 @@ class Recovery:
     async def _vote(self, until_ms: float) -> _Ballot:
         """Fence all replicas concurrently until E is decided. Raises: Unavailable, NotFound."""
         ballot, answers = _Ballot(), asyncio.Queue[Answer]()
-        tasks = [
-            self._runtime.spawn(self._fence(index, answers), f"fence {peer}")
-            for index, peer in enumerate(self._copies.peers)
-        ]
-        try:
+        async with Scope(self._runtime) as scope:
+            tasks = [
+                scope.background(self._fence(index, answers), f"fence {peer}")
+                for index, peer in enumerate(self._copies.peers)
+            ]
             while True:
                 left_ms = until_ms - self._runtime.monotonic_ms()
                 decided = self._decide(ballot)
@@ -104,8 +104,6 @@ class Recovery:
                     if isinstance(decided, Decided):
                         return ballot
                     raise self._too_few(ballot)
-        finally:
-            await cancel_and_wait(*tasks)
 
     async def _take_one(
         self, ballot: _Ballot, answers: asyncio.Queue[Answer], left_ms: float
@@ -347,12 +345,12 @@ class Recovery:
 
     async def _vote_among_reachable(self) -> _Ballot:
         ballot, answers = _Ballot(), asyncio.Queue[Answer]()
-        tasks = [
-            self._runtime.spawn(self._fence(index, answers), f"fence {peer}")
-            for index, peer in enumerate(self._copies.peers)
-        ]
-        until_ms = self._runtime.monotonic_ms() + SALVAGE_MS
-        try:
+        async with Scope(self._runtime) as scope:
+            tasks = [
+                scope.background(self._fence(index, answers), f"fence {peer}")
+                for index, peer in enumerate(self._copies.peers)
+            ]
+            until_ms = self._runtime.monotonic_ms() + SALVAGE_MS
             while len(ballot.votes) + len(ballot.lost) < len(tasks):
                 left_ms = until_ms - self._runtime.monotonic_ms()
                 try:
@@ -360,8 +358,6 @@ class Recovery:
                         break
                 except Unavailable:
                     continue  # the end cannot be decided, which is expected in a salvage
-        finally:
-            await cancel_and_wait(*tasks)
         return ballot
 
     async def _sound_run(self, members: Sequence[int], end: int) -> tuple[Block | None, _Run]:

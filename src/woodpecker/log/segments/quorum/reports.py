@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import together
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.log.formats.messages import Advance, Append, ListSegments, Status
@@ -128,8 +128,8 @@ async def confirm_acknowledged(copies: Copies, runtime: Runtime) -> tuple[int, i
             reports[index] = report
 
     for pause_ms in (*CONFIRM_PAUSES_MS, 0):
-        asking = [runtime.spawn(ask(index), "ask a replica") for index in range(members)]
-        try:
+        async with Scope(runtime) as scope:
+            asking = [scope.task(ask(index), "ask a replica") for index in range(members)]
             # A silent replica delays nobody if the others agree.
             for answer in asyncio.as_completed(asking):
                 await answer
@@ -141,8 +141,6 @@ async def confirm_acknowledged(copies: Copies, runtime: Runtime) -> tuple[int, i
                 if goal <= min(rules.confirmed_by(acks, reports), reports[fullest].synced):
                     _tell(copies, reports)
                     return fullest, goal
-        finally:
-            await cancel_and_wait(*asking)
         if goal is None:
             raise Unavailable(f"{copies}: only {len(reports)} of its {members} replicas respond")
         await runtime.sleep_ms(pause_ms)

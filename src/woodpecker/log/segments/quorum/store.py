@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.log.formats.messages import Tell
 from woodpecker.log.rpc.base import Transport
@@ -101,12 +101,10 @@ class QuorumSegments:
 
     async def _connect(self, peers: Sequence[Peer], enough: int) -> list[Peer]:
         """Connect to all, or to ``enough`` if the others take long; returns those not reached."""
-        tasks = [
-            self._runtime.spawn(_reach(peer), f"reach {peer}")
-            for peer in peers
-            if not peer.is_usable
-        ]
-        try:
+        async with Scope(self._runtime) as scope:
+            tasks = [
+                scope.task(_reach(peer), f"reach {peer}") for peer in peers if not peer.is_usable
+            ]
             for patience_ms in (GRACE_MS, CONNECT_MS - GRACE_MS):
                 reached = sum(peer.is_usable for peer in peers)
                 if patience_ms != GRACE_MS and reached >= enough:
@@ -117,8 +115,6 @@ class QuorumSegments:
                     break
                 except TimeoutError:
                     continue
-        finally:
-            await cancel_and_wait(*tasks)
         return [peer for peer in peers if not peer.is_usable]
 
     # --- taking over ---

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import msgspec
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Corrupt, Unavailable, WoodpeckerError
 from woodpecker.log.formats.header import BlockHeader
 from woodpecker.log.formats.messages import ListSegments, Status
@@ -50,19 +50,18 @@ class Census:
         """Ask the nodes. Unless ``is_thorough``, wait only briefly, and not for the last one."""
         members = await self._links.nodes.members()
         self._silent = {member.node for member in members}
-        spawn = self._links.runtime.spawn
-        tasks = [spawn(self._ask(member), f"survey {member.node}") for member in members]
-        for task in tasks:
-            task.add_done_callback(lambda _: self._ended.release())
-        try:
+        async with Scope(self._links.runtime) as scope:
+            tasks = [
+                scope.background(self._ask(member), f"survey {member.node}") for member in members
+            ]
+            for task in tasks:
+                task.add_done_callback(lambda _: self._ended.release())
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if is_thorough else QUICK_S):
                     for _ in members:
                         await self._ended.acquire()
                         if not is_thorough and len(self._silent) <= HARMLESS:
                             break
-        finally:
-            await cancel_and_wait(*tasks)
         return Survey(
             where="the journal of a LogStore node",
             last=max((copy.segment_id for _, copy in self._copies), default=None),

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.rpc.base import Answer
 from woodpecker.log.rules.manifest import Ensemble, Manifest
@@ -94,6 +94,7 @@ class Watch:
         self._moves: dict[str, Moves] = {}  # by log id: those that moved lately
         self._behind_bytes = 0
         self._ticker: asyncio.TimerHandle | None = None
+        self._scope = Scope(runtime)
         self._judging: asyncio.Task[None] | None = None
         self._to_tell: dict[Writer, None] = {}
         self._teller: asyncio.TimerHandle | None = None
@@ -148,7 +149,7 @@ class Watch:
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_NEWS_S):
                 await asyncio.gather(*self._send_announcements(), return_exceptions=True)
-        await cancel_and_wait(self._judging)
+        await self._scope.close()
 
     def bad_nodes(self, manifest: Manifest) -> AbstractSet[str]:
         """Return the nodes that the writer of the log's OPEN segment would avoid, if it is local."""
@@ -223,7 +224,7 @@ class Watch:
         self._links.look(now_ms)
         self._sweep(now_ms)
         if self._suspects and (self._judging is None or self._judging.done()):
-            self._judging = self.runtime.spawn(self._judge(), "quorum: better nodes")
+            self._judging = self._scope.background(self._judge(), "quorum: better nodes")
 
     def _sweep(self, now_ms: float) -> None:
         """Check the next slice of the writers for a better ensemble or an early seal."""

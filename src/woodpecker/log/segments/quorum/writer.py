@@ -3,11 +3,12 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 
 from msgspec import Struct, structs
 
 from woodpecker.base.runtime.retry import Backoff
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import (
     Closed,
     Fenced,
@@ -107,7 +108,7 @@ class QuorumSegmentWriter:
         self._is_leaving = False  # the segment should be rolled
         self._why = ""  # why the writer ended
         self._ended: WoodpeckerError | None = None  # the error for blocks submitted after the end
-        self._judging: asyncio.Task[None] | None = None
+        self._scope = Scope(watch.runtime)
         # This future exists while someone waits for the next confirmed block.
         self._moved: asyncio.Future[None] | None = None
 
@@ -238,7 +239,7 @@ class QuorumSegmentWriter:
         self._ended = self._ended or ended
         self._advance(rules.TimedOut())
         self._shut_down()
-        await cancel_and_wait(self._judging)
+        await self._scope.close()
 
     def _shut_down(self) -> None:
         """Stop sending and drop all kept blocks. Idempotent."""
@@ -262,8 +263,7 @@ class QuorumSegmentWriter:
             elif isinstance(effect, rules.Acknowledge):
                 self._acknowledge(effect.number)
             elif isinstance(effect, rules.Judge):
-                work = self._judge(effect.member)
-                self._judging = self._watch.runtime.spawn(work, f"judge {self._where()}")
+                self._scope.loop(partial(self._judge, effect.member), f"judge {self._where()}")
             else:
                 self._fail(effect)
 

@@ -4,7 +4,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from typing import Self
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Closed
 from woodpecker.streaming.client.connection.failures import ROUTING, as_error
 from woodpecker.streaming.client.connection.lane_group import LaneGroup
@@ -33,6 +33,7 @@ class ReceivingLane[Reader: Consumer | Worker, Up, Down](ABC):
         self._paused: dict[int, float] = {}  # when refused readers may try again
         self._gone: list[int] = []  # removed readers that the leader still knows
         self._wakeup = Wakeup()
+        self._scope = Scope(env.runtime)
         self._task: asyncio.Task[None] | None = None
         self._ending: asyncio.TimerHandle | None = None
 
@@ -52,8 +53,8 @@ class ReceivingLane[Reader: Consumer | Worker, Up, Down](ABC):
         """End all readers and the stream, because the client is closing."""
         for reader in self._readers.values():
             reader.end(Closed("this client was closed: connect again"))
-        task, self._task = self._task, None
-        await cancel_and_wait(task)
+        self._task = None
+        await self._scope.clear()
 
     def wake(self, reader: Reader) -> None:
         """Notify the sender that this reader may have frames to send."""
@@ -85,7 +86,7 @@ class ReceivingLane[Reader: Consumer | Worker, Up, Down](ABC):
         if self._ending is not None:
             self._ending.cancel()
         if self._task is None:
-            self._task = self._env.runtime.spawn(self._follow(), f"receive from {self._pchannel}")
+            self._task = self._scope.loop(self._follow, f"receive from {self._pchannel}")
             self._task.add_done_callback(self._on_done)
         self.wake(reader)
 
@@ -124,17 +125,17 @@ class ReceivingLane[Reader: Consumer | Worker, Up, Down](ABC):
     async def _exchange(self, stream: Stream[Up, Down], entry: MapEntry) -> None:
         """Send and receive until the stream ends, after which the leader knows no reader."""
         self._dirty = dict.fromkeys(self._readers)
-        sender = self._env.runtime.spawn(self._send(stream), f"ask {self._pchannel}")
+        sender = Scope(self._env.runtime, on_failure=lambda _: stream.cut())
+        sender.background(self._send(stream), f"ask {self._pchannel}")
         try:
             while (frame := await stream.receive()) is not None:
                 self._take(frame, entry)
         finally:
-            sender.cancel()
             self._gone.clear()
             for reader in self._readers.values():
                 if reader.is_on:
                     reader.on_detached()
-            await asyncio.gather(sender, return_exceptions=True)
+            await sender.close()
 
     def _pause(self, reader: Reader, refusal: Refusal, entry: MapEntry) -> None:
         """Let a refused reader try again after a backoff."""

@@ -11,7 +11,7 @@ from itertools import count
 
 from woodpecker.base.runtime.retry import delay_ms
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, AssignmentMap, applied
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -69,16 +69,16 @@ class Routing:
         self._numbers = count()
         self._reported: dict[tuple[str, int], None] = {}
         self._reports: asyncio.Queue[Report] = asyncio.Queue(REPORTS)
-        self._task: asyncio.Task[None] | None = None
+        self._scope = Scope(runtime)
 
     def start(self) -> None:
         """Begin to follow."""
-        self._task = self._runtime.spawn(self._follow(), "streaming map")
+        self._scope.loop(self._follow, "streaming map")
 
     async def close(self) -> None:
         """Stop following."""
         self.is_closed = True
-        await cancel_and_wait(self._task)
+        await self._scope.close()
 
     def watch(self, on_map: OnMap) -> int:
         """Call ``on_map`` on each change of the map until ``unwatch`` of the number."""
@@ -159,7 +159,8 @@ class Routing:
     async def _discover(self, address: str) -> bool:
         """Follow one stream to its end. Returns: whether it gave a map."""
         stream = self._dialer.endpoint(address).discover()
-        sender = self._runtime.spawn(self._send_reports(stream), "streaming reports")
+        sender = Scope(self._runtime, on_failure=lambda _: stream.cut())
+        sender.background(self._send_reports(stream), "streaming reports")
         has_map = False
         try:
             await stream.send(DiscoverHello(client=self._client))
@@ -177,9 +178,8 @@ class Routing:
                 return True  # it was good while it lasted
             raise
         finally:
-            sender.cancel()
             stream.cut()
-            await asyncio.gather(sender, return_exceptions=True)
+            await sender.close()
 
     async def _take(self, stream: Stream[DiscoverUp, object], change: MapChange) -> None:
         after = applied(self.map, change)

@@ -14,8 +14,8 @@ from typing import Any, Protocol
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import share_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.runtime.thread_starts import PatientExecutor
 from woodpecker.base.runtime.waves import together
 from woodpecker.errors import InvalidRequest, WoodpeckerError
@@ -106,11 +106,12 @@ class Runner:
                 f"retry_delay_s={retry_delay_s:g} is above max_retry_delay_s={max_retry_delay_s:g}: "
                 "lower the first or raise the second"
             )
-        self._extending = runtime.spawn(self._keep_locked(), f"extend the jobs of {jobs.name}")
+        self._scope = Scope(runtime)
+        self._scope.loop(self._keep_locked, f"extend the jobs of {jobs.name}")
 
     async def close(self) -> None:
         """Let the locks of interrupted jobs run out."""
-        await cancel_and_wait(self._extending)
+        await self._scope.close()
 
     async def next(self) -> SharedMessage | None:
         """Wait for a message to work on, or return None once the subscription is stopped."""
@@ -262,6 +263,11 @@ def recording_decisions(method: Callable[..., Decision]) -> Callable[..., Decisi
         return decision
 
     return call
+
+
+def is_in_job() -> bool:
+    """Whether the caller is a job of ``run_in_tasks``, or was started by one."""
+    return _decisions.get(None) is not None
 
 
 async def run_in_tasks(runner: Runner, plan: Plan) -> None:

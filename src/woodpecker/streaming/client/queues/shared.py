@@ -10,7 +10,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Self, TypeGuard
 
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.threads import post
 from woodpecker.errors import (
     Closed,
@@ -37,6 +37,7 @@ from woodpecker.streaming.client.queues.runner import (
     Plan,
     Runner,
     Taken,
+    is_in_job,
     recording_decisions,
     run_in_tasks,
 )
@@ -102,7 +103,8 @@ class SharedSubscription:
         self._buffer = Prefetcher(env.runtime, prefetch)
         self._clock_ms = env.runtime.monotonic_ms
         self._lanes: list[WorkLane] = []  # of each worker
-        self._tasks = TaskSet(env.runtime)
+        self._scope = Scope(env.runtime)
+        self._runs = Scope(env.runtime, f"subscription {self.name!r}")
         self._changing = asyncio.Lock()  # held while it opens or closes
         self._is_open = False
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -136,9 +138,9 @@ class SharedSubscription:
                 self._buffer.ack_wait_ms = state.ack_wait_ms
                 await self._join(partitions)
                 self._is_open = True
-                self._tasks.spawn(self._buffer.watch(), f"watch the buffer of {self.name}")
-                self._tasks.spawn(self._buffer.watch_running(), f"watch the jobs of {self.name}")
-                self._tasks.spawn(self._keep_up(), f"upkeep of {self.name}")
+                self._scope.loop(self._buffer.watch, f"watch the buffer of {self.name}")
+                self._scope.loop(self._buffer.watch_running, f"watch the jobs of {self.name}")
+                self._scope.loop(self._keep_up, f"upkeep of {self.name}")
                 self._layout.followers[self] = SharedSubscription._on_growth
                 self._on_growth()
         return self
@@ -184,11 +186,22 @@ class SharedSubscription:
         If your program took a message and did not finish it, that delivery is counted, but a clean
         close does not cost a message its last one. A message that was only prefetched uses up no
         delivery. A second call has no effect. The errors are those of ``flush``.
+
+        A ``run`` in another task is cancelled first and raises ``Closed``, so no job runs after
+        this call, unless a job has made it.
         """
         await self._close_after(sys.exception())
 
     async def _close_after(self, error: BaseException | None) -> None:
         """Close, given the exception that the program is handling."""
+        try:
+            # A job cannot wait for its own end.
+            if self._is_open and not is_in_job():
+                await self._runs.close()
+        finally:
+            await self._shut(error)
+
+    async def _shut(self, error: BaseException | None) -> None:
         async with self._changing:
             if not self._is_open:
                 return
@@ -196,7 +209,7 @@ class SharedSubscription:
             has_failed = self._buffer.error is not None
             self._buffer.fail(Closed(f"subscription {self.name!r} is closed: open a new one"))
             try:
-                await cancel_and_wait(*self._tasks)
+                await self._scope.close()
                 await self._leave(has_crashed=isinstance(error, Exception))
             except WoodpeckerError:
                 if not has_failed:
@@ -275,7 +288,7 @@ class SharedSubscription:
             vars(self).setdefault(name, recording_decisions(getattr(self, name)))
         runner = await self._start_runner(retry_delay_s, max_retry_delay_s)
         try:
-            await run_in_tasks(runner, plan)
+            await self._runs.call(run_in_tasks(runner, plan), f"jobs of {self.name}")
         finally:
             await self._end_runner(runner)
         await self.flush()
@@ -525,7 +538,7 @@ class SharedSubscription:
 
     def _on_growth(self) -> None:
         if self._is_open and len(self._lanes) < len(self._layout.partitions):
-            self._tasks.spawn(
+            self._scope.background(
                 self._add_partitions(searches=False), f"new partitions of {self.name}"
             )
 

@@ -11,6 +11,7 @@ from typing import Any, Self
 
 from woodpecker.base.runtime.closing import Closing
 from woodpecker.base.runtime.handout import GATHER_BYTES, GATHER_ITEMS, Handout
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.base.runtime.threads import post
 from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerError
@@ -232,6 +233,7 @@ class ChannelDeliveries:
         self._unbegun: deque[tuple[int, int, Boundary]] = deque()
         self._gathering = Gathering()
         self._look: asyncio.TimerHandle | None = None
+        self._scope = Scope(layout.runtime)
         self._starting: asyncio.Task[None] | None = None
         self._has_looked = asyncio.Event()  # that task has ended
         self._has_grown = self._is_closed = False
@@ -422,8 +424,7 @@ class ChannelDeliveries:
         self._is_closed = True
         self._reached.end(Closed("this consumer is closed: open a new one"))
         self._layout.followers.pop(self, None)
-        if self._starting is not None:
-            self._starting.cancel()
+        self._scope.cancel()
         for part in self._parts:
             part.close()
         self._turns.wakeup.wake()
@@ -442,7 +443,7 @@ class ChannelDeliveries:
                 return
             find = layout.catch_up if is_known else layout.current
             has_ended = self._has_looked = asyncio.Event()
-            self._starting = layout.runtime.spawn(self._open_after(find), "start a reader")
+            self._starting = self._scope.task(self._open_after(find), "start a reader")
             self._starting.add_done_callback(mark_error_seen)
             self._starting.add_done_callback(lambda _: has_ended.set())
         starting = self._starting

@@ -9,7 +9,7 @@ from functools import partial
 from operator import attrgetter
 from typing import NamedTuple
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import Corrupt, InvalidRequest, OutOfRange, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.broadcasts import is_finished
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -244,6 +244,7 @@ class OrderedReader:
         self._stopped: dict[int, Barrier] = {}
         self._fronts = Fronts()  # empty unless it merges
         self._awaited_tick: int | None = None  # the merge waits to hear of all partitions up to it
+        self._scope = Scope(env.runtime)
         self._hurrying: asyncio.Task[None] | None = None
         self._asking: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
@@ -318,7 +319,7 @@ class OrderedReader:
         self._layout.followers.pop(self, None)
         for part in self._parts:
             part.deliveries.close()
-        await cancel_and_wait(self._asking, self._hurrying, self._watching)
+        await self._scope.close()
 
     def _take(self, number: int) -> Step | None:
         part, position = self._parts[number], self._reached(number)
@@ -344,7 +345,7 @@ class OrderedReader:
             part.confirmed = max(part.confirmed, part.end)
         if part.is_unconfirmed and self._layout.is_whole:
             if self._asking is None or self._asking.done():
-                self._asking = self._env.runtime.spawn(self._confirm(), "look for added partitions")
+                self._asking = self._scope.loop(self._confirm, "look for added partitions")
             return None
         if part.messages and (self._merges or self._awaits_growth(part)):
             part.deliveries.step_aside()
@@ -520,7 +521,7 @@ class OrderedReader:
             if self._hurrying is not None:
                 self._hurrying.cancel()
             if tick is not None:
-                self._hurrying = self._env.runtime.spawn(self._ask_ticks(tick), "ask for ticks")
+                self._hurrying = self._scope.loop(partial(self._ask_ticks, tick), "ask for ticks")
 
     async def _ask_ticks(self, tick: int) -> None:
         pause_ms = HURRY_FIRST_MS
@@ -549,7 +550,7 @@ class OrderedReader:
             first = self._parts[barrier.partitions[0]].messages[0]
             return Step([first], self._pass_barrier(barrier.partitions))
         if self._watching is None or self._watching.done():
-            self._watching = self._env.runtime.spawn(self._watch_barriers(), "watch barriers")
+            self._watching = self._scope.loop(self._watch_barriers, "watch barriers")
         return Step([], {number: message.position.before()})
 
     def _pass_barrier(self, numbers: Sequence[int]) -> dict[int, Boundary]:

@@ -120,8 +120,10 @@ class ChannelReplica(BaseReplica):
             # Only now, so that a mistyped name on a trimmed channel leaves no hold behind.
             if self._may_save:
                 await self._snapshots.register()
-            self._following = self._runtime.spawn(self._run(), f"replica of {self._subject}")
-            await (self._catch_up_first() if self._options.until is None else self._finish())
+            following = self._scope.background(self._run(), f"replica of {self._subject}")
+            await (
+                self._catch_up_first() if self._options.until is None else self._finish(following)
+            )
         except BaseException:
             await self._stop()
             raise
@@ -252,6 +254,9 @@ class ChannelReplica(BaseReplica):
         self._check()
         self._check_caller("snapshot")
         self._check_can_save()
+        return await self._scope.call(self._snapshot(), f"snapshot of {self._subject}")
+
+    async def _snapshot(self) -> list[Position]:
         async with self._saving_lock:
             head = await self._saver.save_now()
         self._note_saved()
@@ -259,7 +264,6 @@ class ChannelReplica(BaseReplica):
 
     async def _stop(self) -> None:
         await super()._stop()
-        await cancel_and_wait(self._timer, self._settling)
         await self._progress.stop_reading()
         try:
             await self._leave()
@@ -393,10 +397,9 @@ class ChannelReplica(BaseReplica):
             error.add_note(f"{self!r} was applying {describe_list(step.messages, error)}")
             raise
 
-    async def _finish(self) -> None:
+    async def _finish(self, following: asyncio.Task[None]) -> None:
         """Wait until all before ``until`` is applied, and release what the replica holds."""
-        assert self._following is not None
-        await self._following
+        await following
         self._check()
         await self._leave()
 
@@ -418,7 +421,7 @@ class ChannelReplica(BaseReplica):
         return self._runtime.monotonic_ms() - began_ms < FOLLOWS_WITHIN_MS
 
     def _settle_later(self) -> None:
-        self._settling = self._runtime.spawn(self._settle(), f"catch up with {self._subject}")
+        self._settling = self._scope.loop(self._settle, f"catch up with {self._subject}")
 
     async def _settle(self) -> None:
         """[C1182] Keep the loader's lease until the next trim cannot pass this node."""
@@ -463,7 +466,9 @@ class ChannelReplica(BaseReplica):
             if self._timer is not None:
                 self._timer.cancel()
             self._timer_ms = due_ms
-            self._timer = self._runtime.spawn(self._ring(due_ms), f"snapshots of {self._subject}")
+            self._timer = self._scope.background(
+                self._ring(due_ms), f"snapshots of {self._subject}"
+            )
 
     async def _ring(self, due_ms: float) -> None:
         await self._runtime.sleep_ms(due_ms - self._runtime.monotonic_ms() + 1)

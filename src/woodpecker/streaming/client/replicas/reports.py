@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Protocol
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.client.connection.calls import ask_if_reachable
 from woodpecker.streaming.client.environment import Environment
@@ -46,13 +46,13 @@ class Reporter:
         self._changed: dict[Reported, None] = {}
         self._has_changed = asyncio.Event()
         self._turn = asyncio.Lock()  # so that no report overtakes a later one
-        self._task: asyncio.Task[None] | None = None
+        self._scope = Scope(env.runtime)
 
     def add(self, replica: Reported) -> None:
         """Report a replica from now on."""
+        if not self._all:
+            self._scope.loop(self._run, "report replicas")
         self._all[replica] = None
-        if self._task is None:
-            self._task = self._env.runtime.spawn(self._run(), "report replicas")
 
     def hurry(self, replica: Reported) -> None:
         """Report a replica at once, because its state has changed."""
@@ -67,16 +67,15 @@ class Reporter:
         del self._all[replica]
         self._changed[replica] = None
         if not self._all:
-            task, self._task = self._task, None
-            await cancel_and_wait(task)
+            await self._scope.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout(PARTING_S):
                 await self._send(())
 
     async def close(self) -> None:
         """Stop reporting, because the client is closed."""
-        task, self._task, self._all, self._changed = self._task, None, {}, {}
-        await cancel_and_wait(task)
+        self._all, self._changed = {}, {}
+        await self._scope.close()
 
     async def _run(self) -> None:
         clock = self._env.runtime.monotonic_ms

@@ -15,7 +15,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from woodpecker.base.runtime.handout import Handout
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import (
     Closed,
     Fenced,
@@ -132,6 +132,7 @@ class PartitionSubscription:
         self._is_full = False  # delivery waits for acknowledgements
         self._waiting: list[tuple[Boundary, asyncio.Future[None]]] = []
         self._asked_at: Position | None = None  # where it last asked the leader for its progress
+        self._scope = Scope(env.runtime)
         self._committer: asyncio.Task[None] | None = None
         self._error: WoodpeckerError | None = None
         self._polled: deque[list[Fields]] = deque()  # of each delivery on its way into a handout
@@ -201,7 +202,7 @@ class PartitionSubscription:
         )
         self._deliveries = Deliveries(self._lane, asked, None)
         self._deliveries.consumer.on_change = self._changed
-        self._committer = self._env.runtime.spawn(self._commit_always(), "commit a cursor")
+        self._committer = self._scope.loop(self._commit_always, "commit a cursor")
 
     async def close(self) -> None:
         """Store the acknowledgements and stop. A second call has no effect."""
@@ -210,7 +211,7 @@ class PartitionSubscription:
         committer, self._committer = self._committer, None
         if committer is None:
             return
-        await cancel_and_wait(committer)
+        await self._scope.clear()
         try:
             if self._error is None:
                 await self._commit()

@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, NoReturn, Self
 
 from woodpecker.base.runtime.handout import Handout
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import together
 from woodpecker.errors import (
     Closed,
@@ -84,7 +84,7 @@ class Subscription:
         self._handout = Handout[Message]()
         self._sources = {0}  # the indexes of the parts that those messages are from
         self._gathering = Gathering()
-        self._tasks = TaskSet(env.runtime)
+        self._scope = Scope(env.runtime)
         self._opening = asyncio.Lock()
         self._error: WoodpeckerError | None = None
 
@@ -201,7 +201,7 @@ class Subscription:
                     self._stored_count = due
 
     def _on_growth(self) -> None:
-        self._tasks.spawn(self._follow(), f"new partitions of {self.name}")
+        self._scope.loop(self._follow, f"new partitions of {self.name}")
 
     async def _follow(self) -> None:
         async with self._opening:
@@ -224,7 +224,7 @@ class Subscription:
             Unavailable: No leader answered in time.
         """
         self._layout.followers.pop(self, None)
-        await cancel_and_wait(*self._tasks)
+        await self._scope.close()
         await together(PartitionSubscription.close, self._parts)
 
     async def __aenter__(self) -> Self:

@@ -8,7 +8,7 @@ from reprlib import repr as brief
 from types import EllipsisType
 from typing import Self
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import together
 from woodpecker.errors import InvalidRequest, Overloaded, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -55,6 +55,7 @@ class PartitionedProducer(Producer):
         super().__init__(env, lane, layout.first, name, queue_max_bytes)
         self._lanes = lanes
         self._layout = layout
+        self._scope = Scope(env.runtime)
         self._following: asyncio.Task[None] | None = None
         self._wakeup = Wakeup()  # of that task
         self._at = 0  # the partition for messages without a key
@@ -136,7 +137,7 @@ class PartitionedProducer(Producer):
         self._wakeup.wake()
         if self._following is None or self._following.done():
             name = f"new partitions of {self._info.name}"
-            self._following = self._env.runtime.spawn(self._follow(), name)
+            self._following = self._scope.loop(self._follow, name)
 
     async def _follow(self) -> None:
         layout = self._layout
@@ -193,7 +194,7 @@ class PartitionedProducer(Producer):
     async def _leave(self) -> None:
         self._layout.followers.pop(self, None)
         try:
-            await cancel_and_wait(self._following)
+            await self._scope.clear()
         finally:
             await together(Producer._leave, self._parts)  # noqa: SLF001  its own base class
 

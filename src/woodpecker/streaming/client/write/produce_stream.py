@@ -6,6 +6,7 @@ This module carries the frames. ``in_flight.py`` decides what the leader's respo
 import asyncio
 from collections import deque
 
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Aborted, OutcomeUnknown, Overloaded, WoodpeckerError
 from woodpecker.streaming.client.connection.calls import ask_owner
@@ -112,6 +113,7 @@ class ProduceLane:
         self._wakeup = Wakeup()
         self._earlier_deadline = Wakeup()
         self._link: _Link | None = None
+        self._scope = Scope(env.runtime)
         self._tasks: list[asyncio.Task[None]] = []
 
     def reason(self, vcid: int) -> str:
@@ -136,10 +138,9 @@ class ProduceLane:
         session.wake = self._wake
         self._wake(session)
         if not self._tasks:
-            spawn = self._env.runtime.spawn
             self._tasks = [
-                spawn(self._follow(), f"produce to {self._pchannel}"),
-                spawn(self._watch_deadlines(), f"deadlines of {self._pchannel}"),
+                self._scope.loop(self._follow, f"produce to {self._pchannel}"),
+                self._scope.loop(self._watch_deadlines, f"deadlines of {self._pchannel}"),
             ]
             self._tasks[0].add_done_callback(self._on_done)
         elif any(session.window.drafts()):
@@ -205,7 +206,8 @@ class ProduceLane:
         ready = await greet(self._env, stream, entry, ProduceHello, ProduceReady)
         link = self._link = _Link(stream, entry, ready)
         self._dirty = dict.fromkeys(self._sessions)
-        sender = self._env.runtime.spawn(self._send(link), f"send to {self._pchannel}")
+        sender = Scope(self._env.runtime, on_failure=lambda _: stream.cut())
+        sender.background(self._send(link), f"send to {self._pchannel}")
         try:
             while (frame := await stream.receive()) is not None:
                 self._take(link, frame)
@@ -213,11 +215,10 @@ class ProduceLane:
                     raise Refused(link.leaving)
         finally:
             self._link = None
-            sender.cancel()
             self._keep_alives.clear()
             for session in self._sessions.values():
                 self._detach(session)
-            await asyncio.gather(sender, return_exceptions=True)
+            await sender.close()
 
     def _detach(self, session: ProducerSession) -> None:
         session.standing = AttachState.AWAY
@@ -434,7 +435,7 @@ class ProduceLane:
         session.end(refusal)
         if commits:
             work = self._ask(session, commits, refusal)
-            session.asking = self._env.runtime.spawn(work, "describe transactions")
+            session.asking = self._scope.background(work, "describe transactions")
 
     async def _ask(self, session: ProducerSession, commits: list[Draft], refusal: Refusal) -> None:
         try:

@@ -1,15 +1,15 @@
 """The producer through which users send messages to one channel."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from reprlib import repr as brief
 from types import EllipsisType, TracebackType
 from typing import Any, Self
 
 from woodpecker.base.invalid_option import InvalidOption
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.senders import closing_after
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
     Aborted,
     Closed,
@@ -442,10 +442,6 @@ class Producer:
         """Internal: send a heartbeat for a transaction."""
         self._lane.keep_alive(self.session, txn)
 
-    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Internal: start a task for a transaction."""
-        return self._env.runtime.spawn(work, name)
-
     async def sleep_ms(self, delay_ms: float) -> None:
         """Internal: sleep on the client's clock."""
         await self._env.runtime.sleep_ms(delay_ms)
@@ -547,6 +543,7 @@ class Transaction:
         self._keep_alive_ms = int(keep_alive_s * 1000)
         self._error: WoodpeckerError | None = None  # the first failure: nothing can be committed
         self._is_over = True  # not begun
+        self._scope = Scope(producer._env.runtime)  # noqa: SLF001  a class of this module
         self._beats: asyncio.Task[None] | None = None
 
     def __repr__(self) -> str:
@@ -624,7 +621,7 @@ class Transaction:
         await session.room.follow_holders()
         await session.begin_transaction()
         self._is_over = False
-        self._beats = self._producer.spawn(self._beat(), "keep a transaction alive")
+        self._beats = self._scope.loop(self._beat, "keep a transaction alive")
         return self
 
     async def __aexit__(
@@ -664,7 +661,7 @@ class Transaction:
 
     async def _end(self) -> None:
         self._producer.session.end_transaction(self._number)
-        await cancel_and_wait(self._beats)
+        await self._scope.close()
 
     async def _beat(self) -> None:
         while True:

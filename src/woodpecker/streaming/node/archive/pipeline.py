@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, aclosing
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.log.formats.compression import code_of
 from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.core.archive import pacing, timing
@@ -48,6 +48,7 @@ class Pipeline:
         self._portions = portions
         self._on_recorded = on_recorded
         self._figures = leader.archive.figures
+        self._scope = Scope(leader.runtime)
         self._in_flight: deque[asyncio.Task[None]] = deque()
         self._uploads = 0
         self._allowed_uploads = 0  # until the first has ended
@@ -89,7 +90,7 @@ class Pipeline:
             self._gathered, self._allowed_uploads = None, 1
             raise
         finally:
-            await cancel_and_wait(*in_flight)
+            await self._scope.clear()
             in_flight.clear()
             self._has_failed = False
             self._figures.gathered(self.recorded_seq)
@@ -137,7 +138,7 @@ class Pipeline:
         self._figures.rounds += 1
         previous = self._in_flight[-1] if self._in_flight else None
         work = self._finish(round_, objects, upload, previous)
-        self._in_flight.append(leader.runtime.spawn(work, f"a round of {leader.name}"))
+        self._in_flight.append(self._scope.task(work, f"a round of {leader.name}"))
         # Unlike a `finally` in the task, this also runs if it is cancelled before its first step.
         self._in_flight[-1].add_done_callback(on_done)
 

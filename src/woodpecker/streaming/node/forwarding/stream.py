@@ -4,9 +4,10 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.frames import Close, Closed, MapEntry, Moved
 from woodpecker.streaming.node.forwarding.children import RETRY_MS, Children, Hello
@@ -30,8 +31,8 @@ class ForwardingStream[Down, Up](ABC):
         self._client = client
         self._streams: dict[str, Stream[Any, Any]] = {}
         self._failed: dict[str, Refusal] = {}  # the children that cannot be reached, and why
-        self._relays = TaskSet(leader.runtime)
-        self._retries = TaskSet(leader.runtime)
+        self._relays = Scope(leader.runtime, on_failure=lambda _: self._client.cut())
+        self._retries = Scope(leader.runtime)
         self._is_closing = False
         self._has_ended = False
 
@@ -41,7 +42,9 @@ class ForwardingStream[Down, Up](ABC):
             await served
         finally:
             self._end()
-            await cancel_and_wait(*self._retries, *self._relays)
+            self._retries.cancel()
+            await self._relays.close()
+            await self._retries.close()
 
     # --- the stream as the leader sees it ---
 
@@ -54,7 +57,7 @@ class ForwardingStream[Down, Up](ABC):
             del frame
         # The leader's Closed is the last frame, so the children have to finish first.
         self._is_closing = True
-        await cancel_and_wait(*self._retries)
+        await self._retries.close()
         for child in list(self._streams):
             await self._forward(child, Close())
         await asyncio.gather(*self._relays, return_exceptions=True)
@@ -102,7 +105,7 @@ class ForwardingStream[Down, Up](ABC):
         """Open the stream to a log if it needs one. Return a refusal if that fails."""
         if not (self._is_connected(log) or log in self._failed or await self._try_to_open(log)):
             # The frames for all logs wait during an attempt, so further ones run in the background.
-            self._retries.spawn(self._retry(log), f"connect to {log}")
+            self._retries.loop(partial(self._retry, log), f"connect to {log}")
         return self._failed.get(log)
 
     async def _retry(self, child: str) -> None:
@@ -117,7 +120,7 @@ class ForwardingStream[Down, Up](ABC):
             self._failed[child] = error.refusal
             return False
         self._failed.pop(child, None)
-        self._relays.spawn(self._relay(entry), f"forward from {child}")
+        self._relays.background(self._relay(entry), f"forward from {child}")
         if self._has_ended:
             self._end()
         return True

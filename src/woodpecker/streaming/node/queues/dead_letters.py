@@ -15,7 +15,7 @@ from typing import Protocol
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.core.queues.spans import merged
 from woodpecker.streaming.core.refusals import Refused
@@ -67,7 +67,7 @@ class DeadLetters:
         self._runtime = runtime
         self._outlet = outlet
         self._targets: dict[str, _Target] = {}
-        self._tasks = TaskSet(runtime)
+        self._scope = Scope(runtime)
         self._is_closed = False
 
     def watch(self, leader: PchannelLeader) -> None:
@@ -89,7 +89,7 @@ class DeadLetters:
             return
         if name not in self._targets:
             target = self._targets[name] = _Target(name)
-            self._tasks.spawn(self._serve(target, self._outlet), f"dead letters for {name}")
+            self._scope.background(self._serve(target, self._outlet), f"dead letters for {name}")
         self._targets[name].queues.setdefault(queue, leader)
         self._targets[name].has_work.set()
 
@@ -112,7 +112,7 @@ class DeadLetters:
     async def close(self) -> None:
         """Stop sending. The next leaders send whatever is unfinished."""
         self._is_closed = True
-        await cancel_and_wait(*self._tasks)
+        await self._scope.close()
         if self._outlet is not None:
             await self._outlet.close()
 
@@ -160,14 +160,12 @@ class DeadLetters:
         turns = list(target.queues.items())[:QUEUES_A_ROUND]
         for queue, _ in turns:
             target.queues[queue] = target.queues.pop(queue)
-        tasks = [
-            self._runtime.spawn(_turn(target, leader, queue, send), f"dead letters of {queue.name}")
-            for queue, leader in turns
-        ]
-        try:
+        async with Scope(self._runtime) as scope:
+            tasks = [
+                scope.task(_turn(target, leader, queue, send), f"dead letters of {queue.name}")
+                for queue, leader in turns
+            ]
             errors = [error for error in await asyncio.gather(*tasks) if error is not None]
-        finally:
-            await cancel_and_wait(*tasks)
         if errors:
             raise errors[0]
         target.trouble = ""

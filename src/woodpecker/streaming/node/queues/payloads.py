@@ -8,7 +8,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
-from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.log.rules.store_errors import StoreRefused
@@ -53,7 +53,7 @@ class Payloads:
     """
 
     def __init__(
-        self, leader: Leading, vcid: int, state: Deliveries, budget: TailBudget, tasks: TaskSet,
+        self, leader: Leading, vcid: int, state: Deliveries, budget: TailBudget, tasks: Scope,
         on_read: Callable[[Refusal | None], None], quota: Reader,
     ) -> None:  # fmt: skip
         self.size_bytes = 0
@@ -176,7 +176,7 @@ class Payloads:
 
     def _start(self, lane: str, wanted: Range, scan_seq: int) -> None:
         name = f"a queue of channel {self._vcid} reads {lane}"
-        self._reads[lane] = self._tasks.spawn(self._read(lane, wanted, scan_seq), name)
+        self._reads[lane] = self._tasks.background(self._read(lane, wanted, scan_seq), name)
 
     async def _read(self, lane: str, wanted: Range, scan_seq: int) -> None:
         leader, refusal = self._leader, None

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.core.queues.records import (
     RANGES_PER_RECORD,
     REJECTIONS_PER_RECORD,
@@ -35,7 +35,7 @@ class ProgressWriter:
     """
 
     def __init__(
-        self, leader: Leading, tasks: TaskSet, take: Callable[[], QueueProgress | None],
+        self, leader: Leading, tasks: Scope, take: Callable[[], QueueProgress | None],
         on_written: Callable[[list[QueueProgress]], None],
     ) -> None:  # fmt: skip
         self._leader = leader
@@ -132,7 +132,7 @@ class ProgressWriter:
         if unwritten is None:
             self._is_busy = False
         else:
-            self._tasks.spawn(self._pause(), f"a queue waits for space in {self._leader.name}")
+            self._tasks.background(self._pause(), f"a queue waits for space in {self._leader.name}")
         self._on_written(written)
 
     async def _pause(self) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.read_rates import Rates, Reader
 from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim
@@ -66,7 +66,7 @@ class Surroundings:
     leader: Leading
     budget: TailBudget
     load: QueueLoad
-    tasks: TaskSet
+    tasks: Scope
     now_ms: Callable[[], int]
     on_rejected: Callable[[Queue], None]
     on_end: Callable[[Queue], None]
@@ -555,7 +555,9 @@ class Queue:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer_ms = due_ms
-            self._timer = self._around.tasks.spawn(self._expire(), f"timer of queue {self.name}")
+            self._timer = self._around.tasks.background(
+                self._expire(), f"timer of queue {self.name}"
+            )
 
     async def _expire(self) -> None:
         await self._leader.runtime.sleep_ms(max(0, self._timer_ms - self.now_ms()))

@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Callable
 
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.core.queues import rules
 from woodpecker.streaming.core.queues.deliveries import Deliveries
 from woodpecker.streaming.core.queues.records import (
@@ -49,7 +49,7 @@ class Queues:
             leader=leader,
             budget=budget,
             load=load,
-            tasks=TaskSet(runtime),
+            tasks=Scope(runtime, on_failure=leader.sequencer.end_after_bug),
             now_ms=self._now_ms,
             on_rejected=self._rejected,
             on_end=self._forget,
@@ -173,7 +173,7 @@ class Queues:
     async def close(self) -> None:
         """End all queues and wait for their tasks."""
         self.end(moved("this leader has stopped"))
-        await cancel_and_wait(*self._around.tasks)
+        await self._around.tasks.close()
 
     def _now_ms(self) -> int:
         return int(self._epoch_ms + self._leader.runtime.monotonic_ms())

@@ -8,7 +8,6 @@ from msgspec import structs
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.scheduler import Kind
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.access.permissions import Action
@@ -76,20 +75,19 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
         self._seats: dict[int, _Seat] = {}
         self._starved: dict[int, None] = {}  # workers that wait for a turn or for the outbox
         self._has_starved = asyncio.Event()
-        self._tasks = TaskSet(leader.runtime)
         self._most_bytes = leader.settings.stream_credit_bytes  # in the outbox
 
     async def run(self) -> None:
         """Serve until the stream ends. Whatever its workers then hold is delivered again."""
         leader = self._leader
-        self._tasks.spawn(self._feed_starved(), "feed a Work stream")
+        self._scope.background(self._feed_starved(), "feed a Work stream")
         stop_watching = leader.context.authorizer.watch(self._recheck_permissions)
         try:
             await self._run(work_frames.WorkReady(term=leader.term))
         finally:
             stop_watching()
             self._remove_all()
-            await cancel_and_wait(self._receiving, *self._tasks)
+            await self._scope.close()
 
     # --- receiving ---
 
@@ -314,7 +312,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             self._end(seat, refusal)
         elif number == seat.asked and seat.worker.ended is None:
             # The queue writes it again by itself, and the worker keeps its locks meanwhile.
-            self._tasks.spawn(self._confirm_later(seat, number), "confirm acknowledgements")
+            self._scope.background(self._confirm_later(seat, number), "confirm acknowledgements")
 
     async def _confirm_later(self, seat: _Seat, number: int) -> None:
         await self._leader.runtime.sleep_ms(RETRY_MS)

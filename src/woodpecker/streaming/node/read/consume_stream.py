@@ -7,7 +7,6 @@ from dataclasses import field, replace
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.scheduler import Kind
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.access.permissions import Action
@@ -95,10 +94,9 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
             await self._run(frames.ConsumeReady(term=self._leader.term))
         finally:
             stop_watching()
-            await cancel_and_wait(self._receiving, self._telling)
+            await self._scope.close()
             await self._end_all()
             # A consumer that began in the meantime has restarted the task.
-            await cancel_and_wait(self._telling)
 
     # --- receiving ---
 
@@ -159,7 +157,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         state = self._states[wish.consumer] = _ConsumerState(wish=wish, counted=counted)
         self._leader.consumers += 1
         name = f"begin a consumer of {self._leader.name}"
-        state.task = self._leader.runtime.spawn(self._begin(state), name)
+        state.task = self._scope.background(self._begin(state), name)
 
     def _recheck_permissions(self) -> None:
         """After permissions have changed, refuse the consumers that may no longer read."""
@@ -272,7 +270,6 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
 
     async def _end_all(self) -> None:
         for number, state in list(self._states.items()):
-            await cancel_and_wait(state.task)
             if state.consumer is not None:
                 await state.consumer.close()
             elif number in self._states:
@@ -285,7 +282,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         if self._telling is not None:
             self._telling.cancel()
         name = "progress of a Consume stream"
-        self._telling = self._leader.runtime.spawn(self._tell_progress(), name)
+        self._telling = self._scope.background(self._tell_progress(), name)
 
     async def _tell_progress(self) -> None:
         runtime = self._leader.runtime

@@ -25,7 +25,7 @@ from dataclasses import replace
 from msgspec import structs
 
 from woodpecker.base.runtime.scheduler import Kind
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.streaming import frames
@@ -96,9 +96,7 @@ class ServedConsumer:
         self.wants_ticks = wish.ticks
         self.has_stop = wish.stop.form is not EndForm.NEVER
         self.is_ended = False
-        self._serving = serving
-        self._outbox = outbox
-        self._wish = wish
+        self._serving, self._outbox, self._wish = serving, outbox, wish
         # Credit counts compressed bytes, so a short read that unpacks on arrival would get too much.
         self._unpacks = wish.unpacks and (wish.unpacks_lazily or wish.stop.form is EndForm.NEVER)
         self._sends_whole = takes_large_frames and not wish.joins
@@ -125,6 +123,7 @@ class ServedConsumer:
         self._is_passed = False
         # True while the batches of a large transaction are being read again.
         self._is_completing = False
+        self._scope = Scope(serving.runtime)
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
         self._scheduler = serving.listeners.scheduler
@@ -244,7 +243,7 @@ class ServedConsumer:
     async def close(self) -> None:
         """End the consumer without notifying the client, and wait for its task to stop."""
         self.end(None)
-        await cancel_and_wait(self._task)
+        await self._scope.close()
 
     # --- letting go of messages ---
 
@@ -599,7 +598,7 @@ class ServedConsumer:
         self._reader.is_at_tail, self._pending, self._lags = False, delivery, True
         self._memory.end_pause()
         self._serving.count_reading(1)
-        self._task = self._serving.runtime.spawn(
+        self._task = self._scope.background(
             self._reading(), f"consumer {self.vcid} reads {self._serving.name}"
         )
 
@@ -611,6 +610,9 @@ class ServedConsumer:
             self.refuse(error.refusal)
         except WoodpeckerError as error:
             self.refuse(refusal_from(error))
+        except Exception as error:
+            self.refuse(Refusal(kind=ErrorCode.UNKNOWN, message=f"internal error: {error!r}"))
+            raise
         finally:
             self._task = self._pending = None
             self._memory.release()

@@ -10,8 +10,8 @@ from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import TaskStopped, result_of, share_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.node.read.lineage import Batches, Lineage
@@ -106,6 +106,7 @@ class Runs:
         self._budget = budget
         self._number = budget.join(self)
         self._kept: OrderedDict[int, Run] = OrderedDict()  # by first seq, least recently used first
+        self._scope = Scope(runtime)
         self._fetching: dict[int, asyncio.Task[Run]] = {}
         self.span = ANY_SPAN  # the number of seqs in the most recently read run
         self._readers: OrderedDict[int, Batches] = OrderedDict()  # by the seq they read next
@@ -150,7 +151,7 @@ class Runs:
     async def close(self) -> None:
         """Cancel all fetches, drop the cache and close the log readers."""
         self._is_closed = True
-        await cancel_and_wait(*self._fetching.values())
+        await self._scope.clear()
         self._kept.clear()
         self._let_go(self.size_bytes, is_evicted=False)
         self._budget.closed(self._number)
@@ -190,7 +191,7 @@ class Runs:
         return run
 
     def _start(self, seq: int, work: Coroutine[Any, Any, Run]) -> asyncio.Task[Run]:
-        task = self._fetching[seq] = self._runtime.spawn(work, f"fetch {self._log.name} {seq}")
+        task = self._fetching[seq] = self._scope.task(work, f"fetch {self._log.name} {seq}")
         task.add_done_callback(lambda done: self._fetched(seq, done))
         return task
 

@@ -22,8 +22,9 @@ from msgspec import Struct, structs
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Kind, Scheduler
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import TaskStopped, result_of
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.formats.compression import Buffer
@@ -176,7 +177,7 @@ class Slices:
         self._reading_ahead: set[_Stream] = set()  # these share the memory
         self._indexes = IndexCache(self._account_indexes)
         self._loads: dict[_Range, _Load] = {}
-        self._running: dict[asyncio.Task[Buffer], None] = {}
+        self._scope = Scope(runtime)
         self._large_blocks, self._large_payloads = SharedLists[Entry](), SharedLists[bytes]()
         self._large_stored = WeakValueDictionary[tuple[Slice, int], StoredPayloads]()
         fitting = max(FEWEST_REQUESTS, budget.memory.limit_bytes // BUDGET_PER_REQUEST_BYTES)
@@ -204,7 +205,7 @@ class Slices:
             self._drop(stream)
         self._indexes.shrink_to(0)
         self._budget.closed(self._number)
-        await cancel_and_wait(*self._running)
+        await self._scope.clear()
 
     def evict(self, excess_bytes: int) -> int:
         """Drop the least recently used streams, then indexes, and return the number of bytes freed."""
@@ -505,14 +506,8 @@ class Slices:
             async with self._turns:
                 return await self._store.read(*wanted)
 
-        def finished(task: asyncio.Task[Buffer]) -> None:
-            del self._running[task]
-            if not task.cancelled():
-                task.exception()  # nobody may ever need a range that was read ahead
-
-        task = self._runtime.spawn(read(), "read a slice")
-        self._running[task] = None
-        task.add_done_callback(finished)
+        task = self._scope.task(read(), "read a slice")
+        task.add_done_callback(mark_error_seen)  # nobody may ever need a range that was read ahead
         return task
 
     # --- streams and their memory ---
@@ -567,7 +562,7 @@ class Slices:
     def _has_room(self, more_bytes: int) -> bool:
         return (
             self.size_bytes + more_bytes < self._limit_bytes
-            and len(self._running) < self._most_requests
+            and len(self._scope) < self._most_requests
         )
 
     def _account(self, by_bytes: int) -> None:

@@ -2,9 +2,10 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.records import Participant
@@ -50,15 +51,19 @@ class NodeTransactions:
         self._runtime = runtime
         self._leader_of = leader_of
         self._led: dict[str, TxnCoordinator] = {}
-        self._tasks = TaskSet(runtime)
+        self._scope = Scope(runtime)
 
     def led(self, leader: PchannelLeader) -> TxnCoordinator:
         """Return the coordinator in a serving leader's log, and start it if it is new."""
         known = self._led.get(leader.name)
         if known is None or known.leader is not leader:
             known = self._led[leader.name] = TxnCoordinator(leader, self.peers)
-            known.tasks.spawn(self._keep_up(known), f"upkeep of transactions in {leader.name}")
-            self._tasks.spawn(self._stop_at_end(known), f"end of transactions in {leader.name}")
+            known.tasks.loop(
+                partial(self._keep_up, known), f"upkeep of transactions in {leader.name}"
+            )
+            self._scope.background(
+                self._stop_at_end(known), f"end of transactions in {leader.name}"
+            )
         return known
 
     def coordinators(self) -> Sequence[TxnCoordinator]:
@@ -91,8 +96,10 @@ class NodeTransactions:
 
     async def close(self) -> None:
         """Stop all background work."""
-        theirs = [task for coordinator in self._led.values() for task in coordinator.tasks]
-        await cancel_and_wait(*self._tasks, *theirs)
+        led = list(self._led.values())
+        await self._scope.close()
+        for coordinator in led:
+            await coordinator.tasks.close()
 
     async def _stop_at_end(self, coordinator: TxnCoordinator) -> None:
         try:
@@ -100,7 +107,7 @@ class NodeTransactions:
         finally:
             if self._led.get(coordinator.leader.name) is coordinator:
                 del self._led[coordinator.leader.name]
-            await cancel_and_wait(*coordinator.tasks)
+            await coordinator.tasks.close()
 
     async def _keep_up(self, coordinator: TxnCoordinator) -> None:
         # The first round comes early, because consumers wait for what a restore has left open.

@@ -2,12 +2,12 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Awaitable, Callable
+from functools import partial
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import both
-from woodpecker.errors import OutcomeUnknown, WoodpeckerError
+from woodpecker.errors import WoodpeckerError
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.rules.store_errors import kind_of
 from woodpecker.log.write.writer import pacer_of
@@ -79,32 +79,30 @@ class Upkeep:
         self._cursor_lag = 0  # in entries
         self._said = ""  # the last error logged by _save, so that it is not logged again
         self._count_sessions(None)
-        spawn = leader.runtime.spawn
+        # No leader may serve without its upkeep.
+        self._scope = Scope(leader.runtime, on_failure=leader.sequencer.end_after_bug)
         self._saving: asyncio.Task[None] | None = None
         self._slowed = SlowedTopics(leader)
         archiver = self._archiver = Archiver(leader)
         self._disk = DiskWatch(leader, self._freeing.unneeded, self._hurry)
-        self._tasks = [
-            spawn(self._guarded(leader.timers.run()), f"transaction timers of {leader.name}"),
-            spawn(self._guarded(self._run()), f"upkeep of {leader.name}"),
-            spawn(self._guarded(archiver.keep_checking()), f"archive checks of {leader.name}"),
-            spawn(self._guarded(archiver.keep_following()), f"archive portions of {leader.name}"),
-            spawn(self._guarded(archiver.keep_copying()), f"archive rounds of {leader.name}"),
-            spawn(self._guarded(archiver.keep_merging()), f"archive merges of {leader.name}"),
-            spawn(self._guarded(archiver.keep_compacting()), f"compactions of {leader.name}"),
-            spawn(self._guarded(archiver.keep_short_lags()), f"compaction lags of {leader.name}"),
-            spawn(self._guarded(self._tend_subscriptions()), f"subscriptions of {leader.name}"),
-            spawn(self._guarded(self._freeing.keep_deleting()), f"deletions of {leader.name}"),
-            spawn(self._guarded(self._disk.run()), f"disk of {leader.name}"),
-            spawn(self._watch(), f"end of {leader.name}"),
-        ]
+        self._start(leader.timers.run, "transaction timers")
+        self._start(self._run, "upkeep")
+        self._start(archiver.keep_checking, "archive checks")
+        self._start(archiver.keep_following, "archive portions")
+        self._start(archiver.keep_copying, "archive rounds")
+        self._start(archiver.keep_merging, "archive merges")
+        self._start(archiver.keep_compacting, "compactions")
+        self._start(archiver.keep_short_lags, "compaction lags")
+        self._start(self._tend_subscriptions, "subscriptions")
+        self._start(self._freeing.keep_deleting, "deletions")
+        self._start(self._disk.run, "disk")
+        self._start(self._watch, "end")
         if not leader.counts.is_silent:
-            work = self._guarded(keep_measuring_queues(leader))
-            self._tasks.append(spawn(work, f"queue metrics of {leader.name}"))
+            self._start(partial(keep_measuring_queues, leader), "queue metrics")
 
     async def stop(self) -> None:
         """Cancel all tasks and stop counting the pchannel's stored bytes and sessions."""
-        await cancel_and_wait(*self._tasks, self._saving)
+        await self._scope.close()
         self._leader.archive.figures.close()
         self._leader.disk.close()
         self._leader.context.quotas.forget(self._leader.name)
@@ -148,13 +146,16 @@ class Upkeep:
     def _sweep_again(self) -> None:
         self._leftover_seq = self._leader.sequencer.fold.next_seq
 
-    async def _guarded(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run ``work`` and end the leader if it fails, so that none serves without upkeep."""
-        try:
-            await work
-        except Exception as error:
-            self._leader.sequencer.end(OutcomeUnknown(f"internal error: {error!r}"))
-            raise
+    def _start(self, work: Callable[[], Awaitable[None]], what: str) -> None:
+        async def until_the_end() -> None:
+            try:
+                await work()
+            except Refused, WoodpeckerError:
+                # The end of the leader fails whatever waits for it.
+                if self._leader.refusal is None:
+                    raise
+
+        self._scope.background(until_the_end(), f"{what} of {self._leader.name}")
 
     async def _watch(self) -> None:
         await self._leader.ended.wait()
@@ -194,7 +195,7 @@ class Upkeep:
             self._is_save_due() or self._retention.is_due() or self._freeing.is_due()
         ):
             leader = self._leader
-            self._saving = leader.runtime.spawn(self._save(), f"checkpoint of {leader.name}")
+            self._saving = self._scope.background(self._save(), f"checkpoint of {leader.name}")
 
     def with_dead_letters(self) -> tuple[str, ...]:
         """Name one partition of each of the first few channels whose queues wrote dead letters."""

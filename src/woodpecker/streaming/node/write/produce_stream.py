@@ -9,7 +9,6 @@ from msgspec import structs
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.scheduler import Kind
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import frames
@@ -133,7 +132,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 self._standing_in.cancel()
             self._reviewed_from_bytes = sys.maxsize
             self._leader.credits.forget(self._client)
-            await cancel_and_wait(self._receiving, self._proving)
+            await self._scope.close()
 
     # --- notifications from the leader ---
 
@@ -329,7 +328,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 return
             self._awaiting_proof.append(answer)
             if self._proving is None:
-                self._proving = self._leader.runtime.spawn(self._prove(), "prove refusals")
+                self._proving = self._scope.background(self._prove(), "prove refusals")
 
         self._leader.sequencer.after_all(settled)
 
