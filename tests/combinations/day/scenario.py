@@ -168,13 +168,14 @@ def back_up_and_restore(day):
 
 
 def send_dead_letters_back(day):
-    """Those from before the backup go back too. A compacted topic refuses them."""
+    """Those from before the backup go back too, but the trim has removed the first one's original."""
     if day.topic.compaction_lag_ms:
-        return
-    for expected in (day.queue.dead, 0):
-        done = day.shell.json("subscription", "redrive", TOPIC, Queue.name)
-        assert done["messages"] == expected
-    assert day.queue.lags(day.client) == {Queue.name: day.queue.dead}
+        return  # compaction removes others at times that the scenario does not know
+    back, redrive = day.queue.dead - 1, ("subscription", "redrive", TOPIC, Queue.name)
+    done = day.shell.json(*redrive, exit_code=12)
+    assert (done["messages"], done["skipped"]) == (back, 1)
+    assert day.shell.json(*redrive)["messages"] == 0
+    assert day.queue.lags(day.client) == {Queue.name: back}
 
 
 def delete(day):

@@ -19,6 +19,7 @@ from tests.compatibility.golden import (
     owner_samples,
     part_samples,
     queue_samples,
+    redrive_samples,
     share_samples,
     split_samples,
     start_samples,
@@ -518,6 +519,16 @@ BINARY = [
         file="stream-hold-columns.v1",
         make=lambda: stream_samples.encode_columns(hold_samples.COLUMNS),
         value=hold_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-redrive-checkpoint.v9",
+        make=lambda: encode_checkpoint(redrive_samples.folded()),
+        value=redrive_samples.folded(),
+    ),
+    Golden(
+        file="stream-redrive-columns.v1",
+        make=lambda: stream_samples.encode_columns(redrive_samples.COLUMNS),
+        value=redrive_samples.COLUMNS,
     ),
     Golden(
         file="stream-owner-checkpoint.v9",

@@ -143,6 +143,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-condition-checkpoint.v8": decode_checkpoint,
     "stream-guard-columns.v1": decode_columns,
     "stream-guard-checkpoint.v9": decode_checkpoint,
+    "stream-redrive-columns.v1": decode_columns,
+    "stream-redrive-checkpoint.v9": decode_checkpoint,
     "stream-owner-columns.v1": decode_columns,
     "stream-owner-checkpoint.v9": decode_checkpoint,
     "stream-growth-columns.v1": decode_columns,

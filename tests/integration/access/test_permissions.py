@@ -52,6 +52,7 @@ from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadca
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.parts import GetPart, PutPart
+from woodpecker.streaming.requests.queues import RedriveJobs
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 
 # Who succeeds. Each of these users has just the grant of that name, and None has not logged in.
@@ -368,6 +369,7 @@ GRPC = {
     "DeleteCursor of any name": (NO_USER, unary(of_channel(requests.DeleteCursor, cursor="c"))),
     "ListQueues": (READ, of_queue(requests.ListQueues, locate=True)),
     "ResetQueue": (READ, of_queue(requests.ResetQueue)),
+    "RedriveJobs": (READ, of_queue(RedriveJobs)),
     "RemoveQueue": (READ, of_queue(requests.RemoveQueue)),
     "CreateQueue": (NO_USER, of_queue(requests.CreateQueue, **NEW_QUEUE)),
     "ChangeQueue": (NO_USER, of_queue(requests.ChangeQueue, max_deliveries=3)),

@@ -235,7 +235,8 @@ def test_a_forced_trim_advises_a_reset_of_a_queue_but_not_of_a_redrive(cli, tmp_
     work = ("subscribe", "jobs", "q", "--shared", "--dead-letters", "dead", "--max", "1")
 
     def add_dead_letter(payload):
-        origin = [["woodpecker.dead.channel", "jobs"], ["woodpecker.dead.subscription", "q"]]
+        named = {"channel": "jobs", "subscription": "q", "partition": "0", "offset": "0"}
+        origin = [[f"woodpecker.dead.{name}", value] for name, value in named.items()]
         file = tmp_path / "letter"
         file.write_text(json.dumps({"payload": payload, "properties": origin}))
         cli.ok("produce", "dead", str(file), "--format", "jsonl")
@@ -257,9 +258,10 @@ def test_a_forced_trim_advises_a_reset_of_a_queue_but_not_of_a_redrive(cli, tmp_
     stopped = re.search(r"woodpecker (subscription reset .*)`", cli.fails(12, *work))
     cli.ok(*stopped[1].split())
 
-    add_dead_letter("kept")
-    assert cli.json("subscription", "redrive", "jobs", "q")["messages"] == 1
-    assert cli.ok(*work) == b"kept\n"
+    add_dead_letter("its original was trimmed")
+    done = cli("subscription", "redrive", "jobs", "q")
+    assert done.exit_code == 12 and "originals of 1 dead letter of" in done.stderr
+    assert cli.json("subscription", "redrive", "jobs", "q")["skipped"] == 0
 
 
 def test_no_change_makes_messages_expire_unasked(cli, channel) -> None:

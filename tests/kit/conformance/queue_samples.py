@@ -6,6 +6,7 @@ from typing import Any
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.values import Position, Start, StartForm, Where
 from woodpecker.streaming.requests import Done, Request
+from woodpecker.streaming.requests.queues import JobsRedriven, RedriveJobs
 
 _NAMED: dict[str, Any] = {"pchannel": "p0", "vcid": 7, "name": "resize"}
 _REPORT = requests.QueueReport(
@@ -49,4 +50,5 @@ QUEUE_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
     (requests.ChangeQueue(**_NAMED, max_deliveries=0, is_committed=False), _REPORT),
     (requests.ResetQueue(**_NAMED, start=Start(form=StartForm.EARLIEST)), _LOCATED),
     (requests.RemoveQueue(**_NAMED), Done()),
+    (RedriveJobs(**_NAMED, offsets=(0, 7), ids=("a", "b")), JobsRedriven(handled=2, missing=1)),
 )

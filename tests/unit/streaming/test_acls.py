@@ -167,15 +167,10 @@ async def test_settings_are_withheld_without_describe_configs():
 
 
 @on_virtual_time
-async def test_dead_letters_do_not_go_back_to_a_compacted_channel_with_withheld_settings():
+async def test_a_writer_sees_that_a_channel_with_withheld_settings_is_compacted():
     text = "allow read topic *; allow write topic *; allow all group *"
     async with with_acls(text) as (ann, admin, add):
-        channel = await ann.open_channel("db")
-        async with channel.subscribe("jobs", shared=True):
-            pass
-        await channel.redrive("jobs", dead_letters="db:5432")
         await admin.alter_channel("db", compact=True)
-        with pytest.raises(InvalidRequest, match="is compacted"):
-            await channel.redrive("jobs", dead_letters="db:5432")
+        assert (await ann.open_channel("db")).compaction is not None
         await add("deny write topic db")
         assert (await ann.open_channel("db")).compaction is None

@@ -20,6 +20,7 @@ from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.member import Roles
+from woodpecker.streaming.node.queues import redriving
 from woodpecker.streaming.requests import Move
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
@@ -55,6 +56,16 @@ async def reject(channel, count, name="resize", **options):
     async with channel.subscribe(name, shared=True, **options) as jobs:
         for _ in range(count):
             await jobs.reject(await anext(jobs), reason="broken")
+
+
+async def drain(channel, name="resize", **options):
+    """Finish and return the jobs that a queue has now."""
+    found = []
+    async with channel.subscribe(name, shared=True, **options) as jobs:
+        while batch := await jobs.take(1000, timeout_s=10):
+            await jobs.ack(batch)
+            found += batch
+    return found
 
 
 async def when(channel, condition, name="resize"):
@@ -123,7 +134,7 @@ async def test_a_message_at_every_limit_goes_there_and_back():
         await when(jobs, lambda state: state.dead == 1, name)
         assert list(map(own, await read(service.client, "failed"))) == [own(sent)]
         assert (await jobs.redrive(name)).messages == 1
-        assert list(map(own, await read(service.client, jobs.name))) == [own(sent)] * 2
+        assert list(map(own, await drain(jobs, name))) == [own(sent)]
 
 
 @on_virtual_time
@@ -141,7 +152,8 @@ async def test_kafka_records_that_no_native_producer_could_send_lose_nothing():
         assert origin(second)["encoding"] == "msgpack"
         whole = msgspec.msgpack.decode(second.payload)
         assert (whole["key"], whole["payload"]) == (b"k" * 5000, b"large")
-        assert await jobs.redrive("resize") == wp.streaming.Redrive(messages=1, skipped=1)
+        assert await jobs.redrive("resize") == wp.streaming.Redrive(messages=2, skipped=0)
+        assert [job.payload for job in await drain(jobs)] == [b"twice", b"large"]
 
 
 async def deleted(service, is_broken):
@@ -247,29 +259,27 @@ async def test_only_this_queues_letters_go_back_and_only_once_although_they_fail
         assert (await jobs.redrive("resize")).messages == 6
         assert (await jobs.redrive("resize")).messages == 0
 
-        found = await read(service.client, "jobs")
-        assert sorted(map(own, found)) == sorted(map(own, sent * 3))
+        found = await drain(jobs)
+        assert sorted(map(own, found)) == sorted(map(own, sent))
         assert all(one.partition == partition_of(one.key, 2) for one in found)
-        assert [origin(one) for one in found].count({"redriven": "resize"}) == 12
-        assert len(await read(service.client, "mails")) == 6
+        assert await drain(jobs, "other") == await drain(mails) == []
 
 
 @on_virtual_time
 async def test_a_redrive_that_fails_halfway_continues_where_it_was(monkeypatch):
     monkeypatch.setattr(redrive, "STEP_BYTES", 1)
+    monkeypatch.setattr(redriving, "REDRIVEN_MAX", 2)
     async with a_service() as service:
         jobs = await service.native.create_channel("jobs")
         for number in range(3):
             await send(jobs, b"%d" % number + bytes(1000))
             await reject(jobs, 1, dead_letters="failed")
             await when(jobs, lambda state, number=number: state.dead > number)
-        await service.set_quota("jobs", bytes_kept=3500)
-        await asyncio.sleep(5)
-        with pytest.raises(wp.Overloaded):
+        with pytest.raises(wp.InvalidRequest, match="let its workers finish them"):
             await jobs.redrive("resize")
-        await service.set_quota("jobs", bytes_kept=1 << 30)
-        assert (await jobs.redrive("resize")).messages == 2
-        assert bytes(one.payload[0] for one in await read(service.native, "jobs")) == b"012012"
+        assert bytes(job.payload[0] for job in await drain(jobs)) == b"01"
+        assert (await jobs.redrive("resize")).messages == 1
+        assert bytes(job.payload[0] for job in await drain(jobs)) == b"2"
 
 
 @on_virtual_time
@@ -285,7 +295,7 @@ async def test_a_redrive_passes_over_letters_that_were_trimmed():
         _, kept = await read(service.native, "failed")
         await (await service.native.open_channel("failed")).trim(kept.position, force=True)
         assert (await jobs.redrive("resize")).messages == 1
-        assert (await read(service.native, "jobs"))[-1].payload == b"kept"
+        assert [job.payload for job in await drain(jobs)] == [b"kept"]
 
 
 @on_virtual_time
@@ -301,8 +311,6 @@ async def test_a_redrive_that_would_do_harm_or_nothing_is_refused():
         for name in ("db:0", "db:1"):
             with pytest.raises(wp.InvalidRequest, match="whole channel"):
                 await (await admin.open_channel(name)).redrive("resize")
-        with pytest.raises(wp.InvalidRequest, match="compacted"):
-            await (await admin.alter_channel("db", compact=True)).redrive("resize")
 
 
 @on_virtual_time
@@ -408,4 +416,4 @@ async def test_a_letter_needs_the_permission_to_write_to_the_channel_that_it_nam
             await forge("db")
         await forge("db:5432")
         assert (await jobs.redrive("resize")).messages == 1
-        assert [message.payload for message in await read(admin, "db")] == [b"genuine"] * 2
+        assert [job.payload for job in await drain(jobs)] == [b"genuine"]

@@ -8,6 +8,7 @@ import typer
 from woodpecker.base.text import one_line
 from woodpecker.cli.channel.channels import ChannelName, IfNumber, check_number
 from woodpecker.cli.common.commands import CommandGroup
+from woodpecker.cli.common.exits import CODES
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_streaming
@@ -191,9 +192,10 @@ def redrive(
         ),
     ] = None,
 ) -> None:
-    """Send the dead letters of a work queue back to its channel.
+    """Send the dead letters of a work queue back to it.
 
-    Every consumer of the channel receives them again, not only this queue.
+    The queue delivers their original messages again, and no other reader gets them twice. Letters
+    whose originals are no longer in the channel are skipped, and the exit code is then 12.
     """
     session: Session = ctx.obj
     session.writable()
@@ -204,8 +206,10 @@ def redrive(
     done = with_streaming(session, work)
     text = f"dead letters sent back to {name}: {done.messages}"
     if done.skipped:
-        text += f"; skipped, because their key or headers are too large: {done.skipped}"
+        text += f"; skipped, because their originals are gone: {done.skipped}"
     session.report({"cursor": cursor, "messages": done.messages, "skipped": done.skipped}, text)
+    if done.skipped:
+        raise typer.Exit(CODES["out_of_range"])
 
 
 def reset(

@@ -245,6 +245,8 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
 def _format_of(fold: Fold) -> int:
     if fold.owners or fold.group_owners or fold.key_guards:
         return 9
+    if any(row.redriven for row in fold.queues.values()):
+        return 9
     if fold.writes_from >= 0 or fold.holds or fold.releases:
         return 8
     if fold.growths:

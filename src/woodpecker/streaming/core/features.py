@@ -20,6 +20,7 @@
 10     barriers; broadcasts have properties, name their origin, share their appends and may expire;
        journals prove read points
 11     added partitions cut every partition; conditional writes; the holds and snapshots of replicas
+12     a redrive reopens the originals of dead letters
 =====  =======================================================================================
 
 A new store begins at the newest level, and the level is never lowered. This version serves stores from
@@ -49,6 +50,8 @@ SESSION_SWEEPS = 9
 CONDITIONS = 11
 
 # These features wait for their level, because members of the release before may still run [C49].
+# An older leader could not read the record of a redrive.
+REOPENED_JOBS = 12
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

@@ -11,6 +11,8 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
 from woodpecker.streaming.requests.base import Callers, Done, Request, Service, declare
 
+MOST_REDRIVEN = 1_000  # in one request, so that its record fits into a column
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueReport:
@@ -137,4 +139,38 @@ class RemoveQueue(Request[Done]):
     name: str
 
 
-QueueRequest = ListQueues | CreateQueue | ChangeQueue | ResetQueue | RemoveQueue
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobsRedriven:
+    """The result for the first ``handled`` offsets. Ask again for the others.
+
+    Attributes:
+        missing: how many of those no longer have their message. The rest wait in the queue, or run.
+    """
+
+    handled: int
+    missing: int = 0
+
+
+@declare(
+    Service.HANDLER,
+    needs=Action.RESET_SUBSCRIPTION,
+    subscription="name",
+    audit=lambda request: f"redrive subscription {request.name} of",
+)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RedriveJobs(Request[JobsRedriven]):
+    """Has a queue deliver the originals of dead letters again. Unfinished ones stay as they are.
+
+    Attributes:
+        offsets: at most ``MOST_REDRIVEN``, in ascending order.
+        ids: for each of them the id that its letter names, or else the letter's ``content_id``.
+    """
+
+    pchannel: str
+    vcid: int
+    name: str
+    offsets: Sequence[int] = ()
+    ids: Sequence[str] = ()
+
+
+QueueRequest = ListQueues | CreateQueue | ChangeQueue | ResetQueue | RemoveQueue | RedriveJobs

@@ -137,3 +137,25 @@ class RemoveQueueRequest(_message.Message):
     vcid: int
     name: str
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
+
+class RedriveJobsRequest(_message.Message):
+    __slots__ = ("pchannel", "vcid", "name", "offsets", "ids")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    IDS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    vcid: int
+    name: str
+    offsets: _containers.RepeatedScalarFieldContainer[int]
+    ids: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., offsets: _Optional[_Iterable[int]] = ..., ids: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class JobsRedriven(_message.Message):
+    __slots__ = ("handled", "missing")
+    HANDLED_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    handled: int
+    missing: int
+    def __init__(self, handled: _Optional[int] = ..., missing: _Optional[int] = ...) -> None: ...

@@ -27,7 +27,7 @@ class CliClient(Client):
         rows = pq.read_table(pa.BufferReader(done.stdout_bytes)).to_pylist()
         return [(row["key"].decode(), row["payload"]) for row in rows]
 
-    def _invoke(self, *words):
+    def _invoke(self, *words, exit_code=0):
         env = {f"WOODPECKER_{name.upper()}": value for name, value in self.login.settings.items()}
         env["WOODPECKER_OAUTH_TOKEN"] = env.pop("WOODPECKER_TOKEN", None)
         is_for_kafka = not {"group", "transaction", "revert"}.isdisjoint(words)
@@ -44,13 +44,13 @@ class CliClient(Client):
             if not is_for_kafka or done.exit_code != UNAVAILABLE or time.monotonic() > deadline:
                 break
             time.sleep(0.2)
-        if done.exit_code in REASONS:
+        if done.exit_code != exit_code and done.exit_code in REASONS:
             raise Refused(REASONS[done.exit_code], done.stderr)
-        assert done.exit_code == 0, (words, done.stderr, done.exception)
+        assert done.exit_code == exit_code, (words, done.stderr, done.exception)
         return done
 
-    def json(self, *words):
-        return json.loads(self.run("--output", "json", *words))
+    def json(self, *words, exit_code=0):
+        return json.loads(self._invoke("--output", "json", *words, exit_code=exit_code).stdout)
 
     def _messages(self, *words):
         lines = self.run(*words, "--format", "jsonl").splitlines()

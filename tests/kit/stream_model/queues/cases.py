@@ -1,6 +1,6 @@
 """The worlds and the mutants of the model of work queues."""
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import product
 from typing import Any
@@ -9,15 +9,18 @@ from msgspec.structs import replace
 from tests.kit.model import cases
 from tests.kit.stream_model.queues.blame import BlameModel, JobKind, is_settled
 from tests.kit.stream_model.queues.model import QueueModel, is_done
+from tests.kit.stream_model.queues.redrives import RedriveModel, is_drained
 from tests.kit.stream_model.queues.state import GAP, Engine, Setup
 
 from woodpecker.streaming.core.queues.deliveries import NEVER
+from woodpecker.streaming.core.queues.keys import KeyOrder
 from woodpecker.streaming.core.queues.records import (
     Disposition,
     QueueProgress,
     QueueRecord,
     QueueRow,
     QueueSettings,
+    ReopenJobs,
 )
 from woodpecker.streaming.core.queues.rules import Blame, Lock, Loss, WorkerTerms
 from woodpecker.streaming.core.queues.spans import Range, Ranges
@@ -124,6 +127,52 @@ class WaitsForAnIdleWorker(Engine):
         return NEVER
 
 
+class ForgetsTurns(Engine):
+    """Mutant: a new leader orders redriven jobs by their offsets."""
+
+    def __init__(self, row: QueueRow, **times: int) -> None:
+        super().__init__(replace(row, redriven=()), **times)
+
+
+class ForgetsRedriveOrder(Engine):
+    """Mutant: a new leader does not know which of two jobs was redriven first."""
+
+    def __init__(self, row: QueueRow, **times: int) -> None:
+        turns = tuple((a, b, replace(turn, number=0)) for a, b, turn in row.redriven)
+        super().__init__(replace(row, redriven=turns), **times)
+
+
+class RedrivesLast(Engine):
+    """Mutant: a redriven job follows all that is read together with its predecessors."""
+
+    def _link_in_turns(
+        self, order: KeyOrder, first: int, end: int, keys: Sequence[int | None]
+    ) -> None:
+        order.add(first, end, keys)
+        self._admit_redriven()
+
+
+class ReopensInMemory(QueueTable):
+    """Mutant: the log keeps a redriven job finished."""
+
+    def apply(self, record: QueueRecord, tick: int, channels: Container[int]) -> None:
+        before = self[record.channel, record.name]
+        super().apply(record, tick, channels)
+        if isinstance(record, ReopenJobs):
+            redriven = self[record.channel, record.name].redriven
+            self[record.channel, record.name] = replace(before, redriven=redriven)
+
+
+def _redrive_world(name: str, *args: Any, **options: Any) -> cases.World:
+    make = partial(RedriveModel, *args, **options)
+    return cases.World(name=f"queue: {name}", make=make, goal=is_drained)
+
+
+def _redrive_mutant(name: str, *args: Any, **options: Any) -> cases.Mutant:
+    make = partial(RedriveModel, *args, **options)
+    return cases.Mutant(name=f"queue: {name}", make=make, goal=is_drained)
+
+
 def _blame_worlds() -> Iterator[cases.World]:
     for limit, reports in product((1, 3), (True, False)):
         make = partial(BlameModel, limit=limit, reports_running=reports)
@@ -153,6 +202,10 @@ QUEUES = cases.Part(
     name="stream-queues",
     worlds=(
         *_blame_worlds(),
+        _redrive_world("a redrive among the jobs of its key", (1, 1, 1), 1),
+        _redrive_world("two redrives of one key", (1, 1, 1), 2),
+        _redrive_world("a redrive without a key", (None, 1), 2),
+        _redrive_world("a redrive in no order", (1, 1), 1, is_ordered=False),
         _world(
             "one message, three returns, two takeovers",
             Setup(keys=ONE, settings=THRICE, returns=3, takeovers=2),
@@ -178,6 +231,10 @@ QUEUES = cases.Part(
         _blame_mutant("given up for a reconnect", AwaitsNoReconnect),
         _blame_mutant("crashing job never given up", NeverBlames),
         _blame_mutant("suspect waits without a limit", WaitsForAnIdleWorker, ONE_HANGS, 0),
+        _redrive_mutant("redrive not stored", (1,), 1, table=ReopensInMemory),
+        _redrive_mutant("turn of a redrive forgotten", (1, 1), 1, deliveries=ForgetsTurns),
+        _redrive_mutant("order of redrives forgotten", (1, 1), 2, deliveries=ForgetsRedriveOrder),
+        _redrive_mutant("redriven behind later jobs", (1, 1, 1), 1, deliveries=RedrivesLast),
         _mutant("start not durable", Setup(keys=ONE, starts_late=True, opens_before_start=True)),
         _mutant("acknowledged across a reset", Setup(keys=ONE, resets=1, ignores_generations=True)),
         _mutant("progress across a reset", Setup(keys=ONE, resets=1, table=MixesGenerations)),

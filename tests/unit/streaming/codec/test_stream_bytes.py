@@ -12,6 +12,7 @@ from tests.compatibility.golden import (
     mirror_samples,
     owner_samples,
     queue_samples,
+    redrive_samples,
     share_samples,
     split_samples,
     subscription_samples,
@@ -122,6 +123,7 @@ COLUMNS = [
     *split_samples.COLUMNS,
     *growth_samples.COLUMNS,
     *hold_samples.COLUMNS,
+    *redrive_samples.COLUMNS,
     *owner_samples.COLUMNS,
     *condition_samples.GUARD_COLUMNS,
 ]

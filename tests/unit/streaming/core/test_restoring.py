@@ -21,6 +21,7 @@ from woodpecker.streaming.core.queues.records import (
 from woodpecker.streaming.core.splits.layout import LayoutRecord, Split
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
+from woodpecker.streaming.core.tables.queues import unfinishing
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
 from woodpecker.streaming.core.txn.records import PendingOffset
 from woodpecker.streaming.core.values import Position
@@ -219,3 +220,5 @@ def test_dead_letters_of_the_time_of_the_backup_are_rejected_again_for_their_las
     assert (found.first, found.finished, found.dead) == (0, ((3, 6), (7, 8), (10, 12)), 4)
     assert restoring.with_letters_unsent(row, during[:3]) == row
     assert restoring.with_letters_unsent(structs.replace(row, dead=2), during).dead == 0
+    redriven = unfinishing(row, [(0, 3), (8, 10)])
+    assert restoring.with_letters_unsent(redriven, during) == redriven

@@ -9,6 +9,6 @@ so. The workers' frames travel on a Work stream, whose server side
 
 ``run`` is a layer on the public calls: ``runner.py`` extends and settles the messages of running
 jobs, and ``blocking/runner.py`` drives it from threads. ``base/host/process_tree.py`` ties its child
-processes to the worker's life. Sending dead letters back also happens entirely in the client
-(``redrive.py``).
+processes to the worker's life. ``redrive.py`` reads a queue's dead letters, and asks the leaders to
+reopen their originals.
 """

@@ -9,7 +9,6 @@ from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.locating import locate
-from woodpecker.streaming.client.policy import compaction_of
 from woodpecker.streaming.client.queues.opening import SharedOptions, open_all
 from woodpecker.streaming.client.queues.redrive import Redrive, Redriving, count_letters
 from woodpecker.streaming.client.queues.state import QueueState, state_of, total_of
@@ -83,19 +82,20 @@ class QueueAdmin:
         return sum_of(await together(count, holders))
 
     async def redrive(self, cursor: str, *, dead_letters: str | None = None) -> Redrive:
-        """Send the dead letters of a shared subscription back to this channel, as new messages.
+        """Send the dead letters of a shared subscription back to it.
 
-        Every reader of the channel gets them. Dead letters that an earlier call sent back are left
-        out, and so are those that arrive during this call. The errors include those of
-        ``describe_queue`` and ``Producer.send``.
+        It delivers their original messages again, with the same ids. No other reader of the channel
+        gets them again. Dead letters that an earlier call sent back are left out, and so are those
+        that arrive during this call. The errors include those of ``describe_queue``.
 
         Args:
             cursor: The name of the subscription.
             dead_letters: The channel to read the dead letters from. The default is the
                 subscription's current dead-letter channel.
         Raises:
-            InvalidRequest: There is no dead-letter channel, the channel to which the dead letters
-                would return is compacted, or this handle does not cover all partitions.
+            InvalidRequest: There is no dead-letter channel, you may not reset the subscription, too
+                many redriven jobs wait, or this handle does not cover all partitions.
+            OutcomeUnknown: Some letters may have been sent back. Repeat the call.
             Fenced: Another redrive of this subscription has started.
         """
         first = self._layout.first
@@ -114,22 +114,17 @@ class QueueAdmin:
             raise InvalidRequest(
                 f"subscription {cursor!r} has no dead-letter channel, so nothing was kept"
             )
-        # Partitions may have been added, or compaction turned on, since this handle was opened.
+        # Partitions may have been added since this handle was opened.
         sources = await locate(self._env, first.name)
         if sources[0].vcid != first.vcid:
             raise NotFound(gone(first.vcid).message)
-        if compaction_of(sources[0]) is not None:
-            raise InvalidRequest(
-                f"channel {first.name!r} is compacted, so an old message that is sent again would "
-                f"replace the newest value of its key: read {target!r} and send what is still valid"
-            )
         try:
             holders = [self._admin_of(info) for info in await locate(self._env, target)]
         except NotFound:
             if dead_letters or state.dead or not target.endswith(DEFAULT_SUFFIX):
                 raise
             holders = []  # the default channel is created for the first letter
-        return await Redriving(self._env, self._lanes, sources, cursor).run(holders)
+        return await Redriving(self._env, sources, cursor).run(holders)
 
     def _admin_of(self, info: ChannelInfo) -> SubscriptionAdmin:
         return SubscriptionAdmin(self._env, self._lanes.consume(info.pchannel), info)

@@ -1,32 +1,37 @@
-"""Sends the dead letters of a shared subscription back to the channel that they came from.
+"""Has a shared subscription deliver the originals of its dead letters again.
 
 An ordinary subscription on the dead-letter channel remembers which letters have been sent back. It
-moves only past letters whose copy is durable, so an interrupted run repeats some and loses none.
+moves only past letters whose job is durably reopened, so an interrupted run loses none.
 """
 
 import asyncio
+import logging
 from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from hashlib import sha256
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.waves import together
+from woodpecker.base.text import counted
 from woodpecker.errors import InvalidRequest, NotFound, OutOfRange
 from woodpecker.log.rules.ids import MAX_NAME_CHARS, check_name
-from woodpecker.streaming.client.connection.lanes import Lanes
+from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.subscriptions.admin import Lag, SubscriptionAdmin
-from woodpecker.streaming.client.write.producer import Producer
-from woodpecker.streaming.client.write.verbatim import Verbatim, send_each
 from woodpecker.streaming.core.queues import dead_letters
 from woodpecker.streaming.core.values import Position, Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import CursorState
+from woodpecker.streaming.requests.queues import MOST_REDRIVEN, RedriveJobs
 
 STEP_BYTES = 1 << 20  # progress is stored after this much
 CURSOR_PREFIX = "redrive@"
 CURSOR_MAX_CHARS = MAX_NAME_CHARS - 20  # the server puts the channel's number in front
+_NUMBER_MAX_CHARS = 18
+
+_log = logging.getLogger("woodpecker.streaming")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,8 +40,8 @@ class Redrive:
 
     Attributes:
         messages: The number of dead letters that were sent back.
-        skipped: The number of dead letters that could not be sent back because they are Kafka
-            records whose key or headers are too large for a native message.
+        skipped: The number of dead letters that could not be sent back, because the channel no
+            longer has their original messages.
     """
 
     messages: int
@@ -78,35 +83,35 @@ async def count_letters(
 class Redriving:
     """One run that sends a subscription's dead letters back to the partitions ``sources``."""
 
-    def __init__(
-        self, env: Environment, lanes: Lanes, sources: Sequence[ChannelInfo], subscription: str
-    ) -> None:
+    def __init__(self, env: Environment, sources: Sequence[ChannelInfo], subscription: str) -> None:
         self._env = env
-        self._lanes = lanes
         self._sources = sources
         self._subscription = subscription
         self._messages = self._skipped = 0
-        self._exits = AsyncExitStack()
-        self._producers: dict[int, Producer] = {}
 
     async def run(self, holders: Sequence[SubscriptionAdmin]) -> Redrive:
         """Send back what these partitions of the dead-letter channel hold now.
 
-        Raises: Fenced: another run has begun. The errors of producers and ``SubscriptionAdmin``.
+        Raises: Fenced: another run has begun. The errors of ``ask_owner`` and ``SubscriptionAdmin``.
         """
         channel = self._sources[0].name
         cursor = cursor_for(channel, self._subscription)
         where = _letters_of(channel, self._subscription)
         # All ends are fixed first, so that messages which fail again are left for the next run.
         ends = await asyncio.gather(*(part.end() for part in holders))
-        async with self._exits:
-            for part, end in zip(holders, ends, strict=True):
-                try:
-                    await self._send_back(part, await part.take_over(cursor, where), end)
-                except OutOfRange:
-                    # Retention or a trim has removed letters before they were sent back.
-                    await part.reset(cursor, Start(form=StartForm.EARLIEST))
-                    await self._send_back(part, await part.take_over(cursor, where), end)
+        for part, end in zip(holders, ends, strict=True):
+            try:
+                await self._send_back(part, await part.take_over(cursor, where), end)
+            except OutOfRange:
+                # Retention or a trim has removed letters before they were sent back.
+                await part.reset(cursor, Start(form=StartForm.EARLIEST))
+                await self._send_back(part, await part.take_over(cursor, where), end)
+        if self._skipped:
+            _log.warning(
+                "channel %r no longer has the originals of %s of subscription %r, which cannot go "
+                "back without them: process those from the dead-letter channel",
+                channel, counted(self._skipped, "dead letter"), self._subscription,
+            )  # fmt: skip
         return Redrive(messages=self._messages, skipped=self._skipped)
 
     async def _send_back(self, part: SubscriptionAdmin, state: CursorState, end: Position) -> None:
@@ -126,26 +131,39 @@ class Redriving:
         await part.commit(state, end)
 
     async def _send(self, letters: Sequence[Message]) -> None:
-        mark = (dead_letters.REDRIVEN, self._subscription.encode())
-        by_partition = defaultdict[int, list[Message]](list)
+        ids = defaultdict[int, dict[int, str]](dict)  # by partition and offset
         for letter in letters:
-            properties = letter.properties
-            if dead_letters.ENCODING in properties:
+            partition = _number_in(letter, dead_letters.PARTITION)
+            offset = _number_in(letter, dead_letters.OFFSET)
+            # The channel may have been created anew with fewer partitions.
+            if partition is None or offset is None or partition >= len(self._sources):
                 self._skipped += 1
                 continue
-            number = properties.get(dead_letters.PARTITION, b"")
-            # The channel may have been created anew with fewer partitions.
-            partition = int(number[:9]) % len(self._sources) if number.isdigit() else 0
-            pairs = (*dead_letters.original(letter.pairs), mark)
-            copy = Verbatim(letter.payload, letter.key or b"", letter.type or "", pairs)
-            by_partition[partition].append(copy)
-        for partition in sorted(by_partition.keys() - self._producers.keys()):
-            info = self._sources[partition]
-            producer = Producer(self._env, self._lanes.produce(info.pchannel), info, None)
-            self._producers[partition] = await self._exits.enter_async_context(producer)
-        sending = (send_each(self._producers[at], copies) for at, copies in by_partition.items())
-        for outcomes in await asyncio.gather(*sending):
-            for error in outcomes:
-                if error is not None:
-                    raise error
-            self._messages += len(outcomes)
+            identity = letter.properties.get(dead_letters.ID, b"").decode(errors="replace")
+            identity = identity or dead_letters.content_id(letter.key or b"", letter.payload)
+            if ids[partition].get(offset, identity) != identity:
+                # A restored or recreated channel has used this offset for another message.
+                await self._reopen(partition, ids.pop(partition))
+            ids[partition][offset] = identity
+        await together(lambda partition: self._reopen(partition, ids[partition]), list(ids))
+
+    async def _reopen(self, partition: int, ids: dict[int, str]) -> None:
+        info, offsets, at = self._sources[partition], sorted(ids), 0
+        what = f"redrive subscription {self._subscription!r} of {info.name!r}"
+        while asked := offsets[at : at + MOST_REDRIVEN]:
+            request = RedriveJobs(
+                pchannel=info.pchannel,
+                vcid=info.vcid,
+                name=self._subscription,
+                offsets=asked,
+                ids=[ids[offset] for offset in asked],
+            )
+            reply = await ask_owner(self._env, info.pchannel, request, what, changes=True)
+            self._messages += reply.handled - reply.missing
+            self._skipped += reply.missing
+            at += reply.handled
+
+
+def _number_in(letter: Message, name: bytes) -> int | None:
+    value = letter.properties.get(name, b"")
+    return int(value) if value.isdigit() and len(value) <= _NUMBER_MAX_CHARS else None

@@ -6,11 +6,12 @@ sends it again, so it arrives at least once.
 [C1035] A native queue drops rejected messages only if it was told to. By default they go to a channel
 that is named after the queue's, and is created for the first of them.
 
-[C1101] A redrive sends a letter to the channel that it names, with the permissions of whoever runs
-it. So only those who may write to that channel can write a message that names it.
+[C1101] A redrive runs the job that a letter names again, with the permissions of whoever starts it.
+So only those who may write to the job's channel can write a message that names it.
 """
 
 from collections.abc import Callable, Collection, Iterable
+from hashlib import blake2b
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.ids import MAX_NAME_CHARS
@@ -27,12 +28,13 @@ DELIVERIES = PREFIX + b"deliveries"
 REASON = PREFIX + b"reason"
 # Set if the payload is an encoding of the whole message, which broke the limits of native messages.
 ENCODING = PREFIX + b"encoding"
-# The only one of these properties on a message that was sent back. It names the subscription.
+# Redrives before feature level 12 wrote a copy of the message with this property.
 REDRIVEN = PREFIX + b"redriven"
 _OWN = frozenset(
     (CHANNEL, PARTITION, OFFSET, ID, SUBSCRIPTION, DELIVERIES, REASON, ENCODING, REDRIVEN)
 )
 
+CONTENT_ID_PREFIX = "content-"
 DEFAULT_SUFFIX = ".dead-letters"
 # No channel can have this name, so the letters of a queue with it wait until it gets another.
 NO_CHANNEL = "(none yet)"
@@ -80,6 +82,14 @@ def origin(
     )
 
 
+def content_id(key: bytes, payload: bytes | memoryview) -> str:
+    """Return what identifies the original of a letter from before letters had ids."""
+    digest = blake2b(len(key).to_bytes(4), digest_size=16)
+    digest.update(key)
+    digest.update(payload)
+    return CONTENT_ID_PREFIX + digest.hexdigest()
+
+
 def allowance(properties: Properties) -> tuple[int, int]:
     """Return how many of the properties, and how many of their bytes, count towards no limit."""
     sizes = [len(name) + len(value) for name, value in properties if name in _OWN]
@@ -87,7 +97,7 @@ def allowance(properties: Properties) -> tuple[int, int]:
 
 
 def named_channels(messages: Iterable[Iterable[tuple[bytes, bytes | None]]]) -> set[bytes]:
-    """Return the channels to which a redrive could send messages with these properties."""
+    """Return the channels in which a redrive of messages with these properties would reopen jobs."""
     return {
         value
         for pairs in messages
@@ -103,7 +113,7 @@ def forgery(channels: Collection[bytes], may_write: Callable[[str], bool]) -> st
     for name in sorted(channel.decode(errors="replace") for channel in channels):
         if not may_write(name):
             return (
-                f"you may not write to {name!r}, where a redrive would send this message: remove "
-                f"its property {CHANNEL.decode()}"
+                f"you may not write to {name!r}, whose dead letter this message claims to be: "
+                f"remove its property {CHANNEL.decode()}"
             )
     return ""

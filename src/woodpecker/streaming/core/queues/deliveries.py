@@ -22,6 +22,7 @@ from woodpecker.streaming.core.queues.records import (
     QueueProgress,
     QueueRow,
     Rejection,
+    ReopenJobs,
     Return,
 )
 from woodpecker.streaming.core.queues.rules import NO_SEQ, Blame, Lock, Loss, Waiting, WorkerTerms
@@ -30,6 +31,7 @@ from woodpecker.streaming.core.queues.spans import Range, Ranges, Spans, count_o
 NEVER = 1 << 63  # beyond every offset and time
 _SPANS = (
     "unread",
+    "redriven",
     "ready",
     "alone",
     "delayed",
@@ -39,14 +41,16 @@ _SPANS = (
     "rejecting",
     "rejected",
 )
-_UNFINISHED = attrgetter(*(f"{name}.count" for name in _SPANS if name != "unread"))
+_UNFINISHED = attrgetter(
+    *(f"{name}.count" for name in _SPANS if name not in ("unread", "redriven"))
+)
 EXPIRED_RANGES = 5_000  # the most locks that one call of ``expire`` ends; the others stay due
 _DICTS = ("terms", "credit", "held", "silent", "reserved")
 _LISTS = ("_finished", "_returned", "_rejected", "_dead")
 
 
 class Deliveries:
-    """The state of a queue's unfinished messages. Each is in exactly one of the nine maps.
+    """The state of a queue's unfinished messages. Each is in exactly one of the ten maps.
 
     Times are in milliseconds since 1970.
 
@@ -57,6 +61,8 @@ class Deliveries:
 
     Attributes:
         unread: not yet admitted from the channel. It includes all future offsets.
+        redriven: in an ordered queue, not yet admitted because earlier ones of their key may be
+            unread [C1601]. The value says whether an earlier leader may have delivered them.
         ready, alone: ordinary messages and suspects that wait for a worker.
         delayed, blocked: wait for their time, and for an earlier message of their key.
         orphaned: are given up at their deadline, unless their worker reconnects [C140].
@@ -76,7 +82,14 @@ class Deliveries:
         self.inherited_end = inherited_end
         still_open = missing(merged([*row.finished, *row.rejected]), row.first, NEVER)
         self.unread: Spans[None] = Spans((a, b, None) for a, b in still_open)
-        self.keys = KeyOrder(self.unread.copy()) if row.settings.is_ordered else None
+        self.redriven: Spans[bool] = Spans()
+        self.keys: KeyOrder | None = None
+        if row.settings.is_ordered:
+            for first, end, _ in row.redriven:
+                self.unread.take(first, end)
+                self.redriven.put(first, end, value=True)
+            self.keys = KeyOrder(self.unread.copy())
+            self.keys.expect(row.redriven)
         self.reclaim_until_ms = reclaim_until_ms if still_open[0][0] < inherited_end else 0
         self.ready: Spans[Waiting] = Spans()
         self.alone: Spans[Waiting] = Spans()
@@ -99,7 +112,9 @@ class Deliveries:
         self._dead: list[Range] = []
         for first, end, back in row.returned:
             self.unread.take(first, end)
+            self.redriven.take(first, end)
             self._wait(first, end, Waiting(back.deliveries, NO_SEQ, back.due_ms, back.is_alone))
+        self._admit_redriven()
 
     # --- reading the channel ---
 
@@ -124,7 +139,10 @@ class Deliveries:
         """Take in the messages from ``next_unread`` on. An ordered queue needs their keys."""
         fresh = Waiting(0, scan_seq)
         if self.keys is not None:
-            self.keys.add(first, end, keys)
+            if self.keys.turns:
+                self._link_in_turns(self.keys, first, end, keys)
+            else:
+                self.keys.add(first, end, keys)
         for a, b, _ in self.unread.take(first, end):
             if self.keys is None:
                 self.ready.put(a, b, fresh)
@@ -133,12 +151,49 @@ class Deliveries:
                 target = self.blocked if self.keys.is_blocked(offset) else self.ready
                 target.put(offset, offset + 1, fresh)
 
+    def _link_in_turns(
+        self, order: KeyOrder, first: int, end: int, keys: Sequence[int | None]
+    ) -> None:
+        """Link messages, and between them each redriven one whose turn has come [C1601]."""
+        at = first
+        while at < end:
+            stop = min(end, next(iter(order.turns.values())).behind) if order.turns else end
+            order.add(at, stop, keys[at - first : stop - first])
+            self._admit_redriven()
+            at = stop
+
+    def reopen(self, row: QueueRow, record: ReopenJobs) -> None:
+        """Take back a record's messages, which must be durably finished and not locked [C1600].
+
+        The record must be durable before anything more is delivered. ``row`` includes it.
+        """
+        turns = Spans(row.redriven, count=0)
+        offsets = merged((offset, offset + 1) for offset, _ in record.jobs)
+        redriven = [part for span in offsets for part in turns.within(*span)]
+        for first, end, _ in redriven:
+            if self.keys is None:
+                self.unread.put(first, end, None)
+            else:
+                self.redriven.put(first, end, value=False)
+        if self.keys is not None:
+            self.keys.expect(redriven)
+            self._admit_redriven()
+
+    def _admit_redriven(self) -> None:
+        if self.keys is not None and self.keys.turns:
+            for offset in self.keys.link_due():
+                target = self.blocked if self.keys.is_blocked(offset) else self.ready
+                for first, end, _ in self.redriven.take(offset, offset + 1):
+                    target.put(first, end, Waiting())
+
     def skip(self, first: int, end: int) -> None:
         """Finish offsets that hold no message for this queue. Locks stay with their workers."""
         if self.keys is not None:
             self.keys.unread.take(first, end)
+            self._admit_redriven()
         for spans in (
             self.unread,
+            self.redriven,
             self.ready,
             self.alone,
             self.delayed,
@@ -149,14 +204,14 @@ class Deliveries:
 
     def is_overtaken_by(self, start: int) -> bool:
         """Whether it holds a message below the channel's start that has yet to be delivered [C1033]."""
-        waiting = self.unread, self.ready, self.alone, self.delayed, self.blocked
+        waiting = self.unread, self.redriven, self.ready, self.alone, self.delayed, self.blocked
         return self.settings.holds and any(
             spans.rows and spans.rows[0][0] < start for spans in waiting
         )
 
     def count_waiting(self, start: int, end: int) -> int:
         """Return how many offsets between the channel's start and its end wait for a worker."""
-        admitted = self.ready, self.alone, self.blocked
+        admitted = self.ready, self.alone, self.blocked, self.redriven
         kept = sum(spans.count - count_of(spans.within(0, start)) for spans in admitted)
         return kept + count_of(self.unread.within(start, end))
 
@@ -300,6 +355,10 @@ class Deliveries:
             for a, b, waiting in (*self.ready.take(first, end), *self.alone.take(first, end)):
                 deliveries = max(1, waiting.deliveries)
                 self._hold(a, b, Lock(worker, deadline_ms, deliveries, waiting.scan_seq))
+            for a, b, is_inherited in self.redriven.within(first, end):
+                if is_inherited:
+                    self.redriven.take(a, b)
+                    self._hold(a, b, Lock(worker, deadline_ms, 1))
             for a, b, _ in self.unread.within(first, min(end, self.inherited_end)):
                 if count := min(b - a, room):
                     room -= count
@@ -370,8 +429,9 @@ class Deliveries:
                 *self.unread.within(max(first, inherited_end), end),
             ]
         )
+        unlocked = self.unread, self.redriven, self.ready, self.alone, self.delayed, self.orphaned
         for part in missing(refused, first, end):
-            for spans in (self.unread, self.ready, self.alone, self.delayed, self.orphaned):
+            for spans in unlocked:
                 self._finished += [row[:2] for row in spans.take(*part)]
             for a, b, lock in self.locked.take(*part):
                 # The other worker is still running it, so the next of its key must wait [C88].
@@ -466,6 +526,7 @@ class Deliveries:
                 for offset in self.keys.close(*part):
                     for freed in self.blocked.take(offset, offset + 1):
                         self.ready.put(*freed)
+        self._admit_redriven()
 
     def unlocked_parts(self, first: int, end: int) -> list[Range]:
         """Return the parts of a closed range that let the next messages of their keys go [C88]."""

@@ -107,6 +107,20 @@ class Rejection(Struct, frozen=True, array_like=True, gc=False):
     reason: str
 
 
+class Turn(Struct, frozen=True, array_like=True, gc=False):
+    """Says where a redriven message stands among those of its key, in an ordered queue [C1601].
+
+    Attributes:
+        behind: it follows the messages below this offset, and precedes the others.
+        number: orders it among the redriven messages with the same ``behind``.
+        key: the digest of its key, or None if it is in no order.
+    """
+
+    behind: int = 0
+    number: int = 0
+    key: int | None = None
+
+
 class QueueRow(Struct, frozen=True, kw_only=True, array_like=True):
     """What the fold knows about one queue. All ranges are sorted and lie at or above ``first``.
 
@@ -115,6 +129,7 @@ class QueueRow(Struct, frozen=True, kw_only=True, array_like=True):
             it is not used again when a queue is deleted and created anew.
         first: the first unfinished offset.
         dead: the number of messages that were finished as dead letters.
+        redriven: dead letters that were reopened, and are neither finished nor rejected yet.
     """
 
     settings: QueueSettings
@@ -124,6 +139,7 @@ class QueueRow(Struct, frozen=True, kw_only=True, array_like=True):
     returned: tuple[tuple[int, int, Return], ...] = ()
     rejected: tuple[tuple[int, int, Rejection], ...] = ()
     dead: int = 0
+    redriven: tuple[tuple[int, int, Turn], ...] = ()
 
 
 class StartQueue(Struct, frozen=True, kw_only=True):
@@ -167,7 +183,21 @@ class QueueProgress(Struct, frozen=True, kw_only=True):
     dead: Ranges = ()
 
 
-QueueRecord = StartQueue | ConfigureQueue | DeleteQueue | QueueProgress
+class ReopenJobs(Struct, frozen=True, kw_only=True):
+    """Makes finished messages unfinished again, for this queue alone [C1600].
+
+    Attributes:
+        behind: the offset after the channel's last message.
+        jobs: their offsets in ascending order, each with the ``key`` of its ``Turn``.
+    """
+
+    channel: int
+    name: str
+    behind: int
+    jobs: tuple[tuple[int, int | None], ...]
+
+
+QueueRecord = StartQueue | ConfigureQueue | DeleteQueue | QueueProgress | ReopenJobs
 
 
 def name_problem(name: str) -> str | None:

@@ -29,6 +29,8 @@ LEAST_UNFINISHED = 100
 # queue that was at its limit under the previous leader can need one for each unfinished message,
 # and more for those whose acknowledgements were not durable yet.
 HOLES_MAX = 3 * QUEUE_UNFINISHED
+# The most redriven messages that may wait in a queue, each of which takes room in its row.
+REDRIVEN_MAX = QUEUE_UNFINISHED
 ALONE_AFTER = 2
 ALONE_WAIT_MS = 1_000
 # A broken connection looks like a crash, unless the worker comes back within this time.

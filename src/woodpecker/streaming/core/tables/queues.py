@@ -3,7 +3,9 @@
 - [C83] A queue's row holds all that must survive its leader: where it starts, what is finished or
   rejected, and the delivery counts and delays of returned messages.
 - [C85] Progress counts only in the generation in which its messages were delivered. A rejected
-  message is finished only as a dead letter, and a finished one never comes back.
+  message is finished only as a dead letter, and only a redrive brings a finished one back.
+- [C1600] A redrive reopens the original message in its own queue. It adds nothing to the channel,
+  so the message keeps its id and no other reader sees it again.
 """
 
 from collections.abc import Container, Iterable
@@ -16,13 +18,16 @@ from woodpecker.streaming.core.queues.records import (
     QueueProgress,
     QueueRecord,
     QueueRow,
+    ReopenJobs,
     StartQueue,
+    Turn,
 )
 from woodpecker.streaming.core.queues.spans import (
     Range,
     Spans,
     count_of,
     include,
+    merged,
     missing,
     overlapping,
 )
@@ -51,6 +56,8 @@ class QueueTable(PerChannelTable[str, QueueRow]):
             self.remove(key)
         elif isinstance(record, ConfigureQueue):
             self[key] = replace(row, settings=record.settings)
+        elif isinstance(record, ReopenJobs):
+            self[key] = reopened(row, record)
         elif is_current(row, record.generation):
             self[key] = progressed(row, record)
 
@@ -84,10 +91,11 @@ def progressed(row: QueueRow, record: QueueProgress) -> QueueRow:
     for first, end in record.dead:
         dead += count_of(missing(finished, first, end))
         include(finished, first, end)
-    if returned:
+    redriven = row.redriven
+    if returned or redriven:
         again = [part for a, b, _ in record.returned for part in _overlap(rejected, a, b)]
         closed = [*done, *record.dead, *(span[:2] for span in record.rejected), *again]
-        returned = _without(returned, closed)
+        returned, redriven = _without(returned, closed), _without(redriven, closed)
     return QueueRow(
         settings=row.settings,
         generation=row.generation,
@@ -96,7 +104,36 @@ def progressed(row: QueueRow, record: QueueProgress) -> QueueRow:
         returned=returned,
         rejected=_without(rejected, record.dead),
         dead=dead,
+        redriven=redriven,
     )
+
+
+def is_finished(row: QueueRow, offset: int) -> bool:
+    """Return whether a queue has finished a message."""
+    return offset < row.first or not missing(row.finished, offset, offset + 1)
+
+
+def unfinishing(row: QueueRow, ranges: Iterable[Range]) -> QueueRow:
+    """Return the row in which none of these offsets is finished."""
+    # The offsets below ``first`` are treated as one more finished range, which begins at -1.
+    finished = Spans(((a, b, None) for a, b in ((-1, row.first), *row.finished)), count=0)
+    for first, end in ranges:
+        finished.take(first, end)
+    (_, first, _), *others = finished.rows
+    return replace(row, first=first, finished=tuple([other[:2] for other in others]))
+
+
+def reopened(row: QueueRow, record: ReopenJobs) -> QueueRow:
+    """Return the row in which the finished ones among a record's messages wait again [C1600]."""
+    jobs = [job for job in record.jobs if is_finished(row, job[0])]
+    number = 1 + max([turn.number for _, _, turn in row.redriven], default=0)
+    redriven = Spans(row.redriven, count=0)
+    for offset, key in jobs:
+        redriven.put(
+            offset, offset + 1, Turn() if key is None else Turn(record.behind, number, key)
+        )
+    row = unfinishing(row, merged((offset, offset + 1) for offset, _ in jobs))
+    return replace(row, redriven=tuple(redriven.rows))
 
 
 def _overlap[V](rows: _Rows[V], first: int, end: int) -> list[Range]:

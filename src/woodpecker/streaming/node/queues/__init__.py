@@ -21,6 +21,7 @@ on single messages.
    ordinary client, ``streaming/client/queues/dead_letters.py``, which ``streaming/member.py``
    passes in.
 
-``requests.py`` answers the requests that describe, reset and delete queues. The side of a native
-worker is in ``streaming/client/queues``.
+``requests.py`` answers the requests that describe, reset and delete queues, and ``redriving.py``
+reopens the originals of dead letters. The side of a native worker is in
+``streaming/client/queues``.
 """

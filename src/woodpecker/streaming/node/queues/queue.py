@@ -21,6 +21,7 @@ from woodpecker.streaming.core.queues.records import (
     QueueProgress,
     QueueSettings,
     Rejection,
+    ReopenJobs,
     StartQueue,
 )
 from woodpecker.streaming.core.queues.spans import Range, Ranges, merged, overlapping
@@ -36,7 +37,7 @@ from woodpecker.streaming.node.queues.round_memory import RoundMemory
 from woodpecker.streaming.node.queues.source import STRETCH_BYTES, read_stretch, resolve_start
 from woodpecker.streaming.node.queues.starting import (
     as_refusals,
-    check_settings,
+    check_change,
     invalid,
     overtaken,
 )
@@ -226,16 +227,8 @@ class Queue:
     async def configure(self, settings: QueueSettings) -> None:
         """Change the settings durably. Locks that are running keep their deadlines."""
         self._check()
-        check_settings(settings)
-        old = self.settings
-        if (settings.where, settings.is_ordered) != (old.where, old.is_ordered):
-            text = (
-                f"shared subscription {self.name!r} has another filter or order "
-                f"(ordered={'key' if old.is_ordered else None!r}, {old.where}), which cannot "
-                "change: give the same, or use another name"
-            )
-            raise invalid(text)
-        if settings != old:
+        check_change(self.name, self.settings, settings)
+        if settings != self.settings:
             record = ConfigureQueue(channel=self.vcid, name=self.name, settings=settings)
             self._leader.write_record(record)
             self.state.settings = settings
@@ -260,10 +253,21 @@ class Queue:
         for number, worker in self._workers.items():
             self.state.attach(number, old.terms[number])
             worker.change_credit(worker.credit, worker.credit_bytes)
-        self._first = 0
+        await self._rewind()
+
+    async def reopen(self, record: ReopenJobs) -> None:
+        """Durably reopen messages that ``redriving.py`` has checked. Locks stay as they are."""
+        self._check()
+        self._leader.write_record(record)
+        self.state.reopen(self._leader.sequencer.fold.queues[self.vcid, self.name], record)
+        await self._rewind()
+
+    async def _rewind(self) -> None:
+        """Look at earlier offsets again, once the record that has asked for that is durable."""
+        self._first, self._durable_generation = 0, -1
         self._drop_payloads()
         self._begin()
-        await leader.settled()
+        await self._leader.settled()
 
     def describe(self) -> QueueDescription:
         """Count the queue's messages by their state. This does not prove ownership."""
@@ -286,15 +290,6 @@ class Queue:
             workers=len(self._workers),
             is_at_limit=self.room == 0,
         )
-
-    async def busiest_key(self) -> bytes:
-        """Return the key with the longest backlog if the queue is at its limit, or else b""."""
-        keys = self.state.keys
-        offset = None if keys is None or self.room else keys.newest_of_busiest()
-        if offset is None:
-            return b""
-        handouts, _ = await self.read(offset, offset + 1)
-        return bytes(handouts[0].outgoing().messages.keys[0]) if handouts else b""
 
     # --- dead letters ---
 

@@ -1,4 +1,4 @@
-"""Answers the requests that describe, change, reset and delete queues.
+"""Answers the requests that describe, change, reset, redrive and delete queues.
 
 They take the same permissions as for ordinary subscriptions, and the ACLs of groups apply.
 """
@@ -15,6 +15,7 @@ from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters
 from woodpecker.streaming.node.queues.queue import Queue
+from woodpecker.streaming.node.queues.redriving import redrive
 from woodpecker.streaming.node.read.locating import position_at
 from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.requests import (
@@ -28,6 +29,7 @@ from woodpecker.streaming.requests import (
     RemoveQueue,
     ResetQueue,
 )
+from woodpecker.streaming.requests.queues import JobsRedriven, RedriveJobs
 
 _CHANGEABLE = ("ack_wait_ms", "max_deliveries", "is_committed")
 
@@ -40,7 +42,9 @@ class QueueRequests:
         self._dead_letters = dead_letters
         self._caller = ChannelAuthorizer(leader.context.authorizer)
 
-    async def answer(self, request: QueueRequest) -> QueueReport | QueueReports | Done:
+    async def answer(
+        self, request: QueueRequest
+    ) -> QueueReport | QueueReports | JobsRedriven | Done:
         """Authorize and carry out a request. Raises: Refused, WoodpeckerError."""
         leader, fold = self._leader, self._leader.sequencer.fold
         await channel_of(leader, request.vcid)
@@ -58,6 +62,10 @@ class QueueRequests:
                 await queue.reset(request.start or request.offset)
                 self._caller.note_done(request, fold)
                 return await self._located(queue, with_ranges=False)
+            case RedriveJobs():
+                result = await redrive(leader, request)
+                self._caller.note_done(request, fold)
+                return result
             case RemoveQueue():
                 if await leader.queues.delete(request.vcid, request.name):
                     self._caller.note_done(request, fold)
@@ -80,7 +88,7 @@ class QueueRequests:
                 report = await self._located(queue, with_ranges=bool(request.name))
             else:
                 report = self._report(queue)
-            reports.append(replace(report, busiest_key=await queue.busiest_key()))
+            reports.append(replace(report, busiest_key=await _busiest_key(queue)))
         leader.queues.check_serving()
         return QueueReports(queues=reports)
 
@@ -152,3 +160,13 @@ class QueueRequests:
         found = handouts[0].outgoing()
         index = found.indexes[0] if found.indexes else 0
         return Position(found.seqs[0], index, found.ticks[0], found.low, leader.term)
+
+
+async def _busiest_key(queue: Queue) -> bytes:
+    """Return the key with the longest backlog if the queue is at its limit, or else b""."""
+    keys = queue.state.keys
+    offset = None if keys is None or queue.room else keys.newest_of_busiest()
+    if offset is None:
+        return b""
+    handouts, _ = await queue.read(offset, offset + 1)
+    return bytes(handouts[0].outgoing().messages.keys[0]) if handouts else b""

@@ -45,3 +45,14 @@ def check_settings(settings: QueueSettings) -> None:
     """Raise Refused unless the settings are valid."""
     if problem := settings_problem(settings):
         raise invalid(problem)
+
+
+def check_change(name: str, old: QueueSettings, new: QueueSettings) -> None:
+    """Raise Refused unless a queue with the ``old`` settings may get the ``new`` ones."""
+    check_settings(new)
+    if (new.where, new.is_ordered) != (old.where, old.is_ordered):
+        raise invalid(
+            f"shared subscription {name!r} has another filter or order "
+            f"(ordered={'key' if old.is_ordered else None!r}, {old.where}), which cannot "
+            "change: give the same, or use another name"
+        )
