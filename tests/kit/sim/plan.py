@@ -351,7 +351,7 @@ def _forgetful(plan: Plan, rng: random.Random) -> None:
     """One node loses what it had, while writers die in the middle of a segment and another is away."""
     _plain(plan)
     plan.nodes, plan.writers, plan.active_s = 3, 1, 8.0
-    plan.options |= {"replicas": 3, "segment_max_blocks": 1000, "segment_max_age_s": 3600}
+    plan.options |= {"replicas": 3, "segment_max_blocks": 1000, "segment_max_age_s": 7200}
     plan.node_strikes = (rng.choice(DESTROYING), Fault.NODE_LOST)
     plan.node_down_s, plan.writers_die_too, plan.net_ms = (0.0,), True, (0.05, 1.0)
     plan.strikes, plan.strike_s, plan.followers, plan.carers = (), 0.3, 0, 0

@@ -123,4 +123,4 @@ def test_whoever_waits_behind_an_empty_block_gets_an_error_in_time(mode, call):
         with pytest.raises(wp.WoodpeckerError):
             await asyncio.wait_for(waiting, 70)
 
-    run(scenario, mode)
+    run(scenario, mode, segment_max_age_s=7200)

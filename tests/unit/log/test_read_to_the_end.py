@@ -57,7 +57,7 @@ async def test_it_passes_a_nearby_replica_that_has_fallen_behind(options, expect
 
 @on_virtual_time
 async def test_it_fails_if_the_end_is_not_known_but_an_earlier_part_can_be_read():
-    async with a_site(3) as site, await site.writer() as writer:
+    async with a_site(3) as site, await site.writer(segment_max_age_s=7200) as writer:
         await writer.append(b"a")
         await writer.append(b"b")
         for node in ("n1", "n2"):

@@ -37,7 +37,9 @@ BOUNDS: dict[str, Bound] = {
         text="start a new segment after this many bytes", low=64 << 10, high=16 << 30
     ),
     "segment_max_age_s": Bound(
-        text="start a new segment after this many seconds", low=1, high=30 * 86_400
+        text="start a new segment after this many seconds; in mode quorum, the default stands for 60",
+        low=1,
+        high=30 * 86_400,
     ),
     "segment_max_blocks": Bound(
         text="start a new segment after this many blocks", low=1, high=1_000_000

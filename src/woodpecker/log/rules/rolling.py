@@ -21,6 +21,14 @@ MOST_SCALE_WITH_REWRITES = 16
 MOST_SCALE_WITH_FACTS = 4
 # Retention frees whole segments, so at least this many must fit into ``retention_bytes``.
 RETAINED_SEGMENTS = 8
+# Until a ``quorum`` segment is closed, its entries are only on the disks of the journals.
+QUORUM_AGE_S = 60
+
+
+def max_age_ms(options: Options, kind: Kind) -> int:
+    """Return the age at which a segment of this kind is closed."""
+    is_short = kind is Kind.QUORUM and not is_chosen(options, "segment_max_age_s")
+    return 1000 * (QUORUM_AGE_S if is_short else options.segment_max_age_s)
 
 
 def next_scale(
@@ -56,7 +64,7 @@ def is_due(options: Options, *, size_bytes: int, blocks: int, age_ms: float) -> 
     return (
         size_bytes >= options.segment_max_bytes
         or blocks >= options.segment_max_blocks
-        or age_ms >= options.segment_max_age_s * 1000
+        or age_ms >= max_age_ms(options, options.mode)
     )
 
 
@@ -81,7 +89,7 @@ def young_below(options: Options) -> tuple[float, float, float]:
     return (
         options.segment_max_bytes * PREPARE_AT,
         options.segment_max_blocks * PREPARE_AT,
-        options.segment_max_age_s * 1000,
+        max_age_ms(options, options.mode),
     )
 
 

@@ -25,9 +25,10 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from woodpecker.log.rules.ids import NO_BLOCK
+from woodpecker.log.rules.ids import NO_BLOCK, Kind
 from woodpecker.log.rules.manifest import Manifest, Segment
 from woodpecker.log.rules.quorum import confirmed
+from woodpecker.log.rules.rolling import max_age_ms
 
 # A writer announces with this end of its token that it can continue in a new segment. A field of
 # its own would be dropped whenever an older version rewrites the manifest.
@@ -121,5 +122,5 @@ def age_ms(manifest: Manifest, now_ms: int) -> int:
 
 def close_in_ms(manifest: Manifest, index: int, *, age_ms: float, idle_ms: float) -> float:
     """Return how much longer the replica at index ``index`` leaves closing to the writer."""
-    late_ms = age_ms - manifest.options.segment_max_age_s * 1000
+    late_ms = age_ms - max_age_ms(manifest.options, Kind.QUORUM)
     return OVERDUE_MS + index * TURN_MS - min(late_ms, idle_ms)

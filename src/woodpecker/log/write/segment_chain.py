@@ -239,10 +239,10 @@ class SegmentChain:
 
     def age_left_ms(self) -> float:
         """Return the time until the open segment is old enough to be closed."""
-        at, max_age_ms = self._open, self.options.segment_max_age_s * 1000
+        at = self._open
         if at is None or not at.blocks:
-            return max_age_ms
-        return max_age_ms - (self._env.runtime.monotonic_ms() - at.opened_ms)
+            return self._young_ms
+        return self._young_ms - (self._env.runtime.monotonic_ms() - at.opened_ms)
 
     def is_aged(self) -> bool:
         """Whether the open segment holds something and is old enough to be closed."""

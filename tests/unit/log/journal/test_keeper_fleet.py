@@ -108,7 +108,7 @@ async def test_a_drained_node_takes_no_block_of_a_new_segment() -> None:
 async def test_a_writer_that_is_gone_holds_up_a_drain_for_minutes_not_for_ever() -> None:
     async with a_fleet("n1", "n2", "n3") as fleet:
         env = fleet.client("gone")
-        log = await create(env)
+        log = await create(env, segment_max_age_s=7200)
         await (await log.open_writer()).append(b"last words")
         fleet.cut_off("gone")
         await fleet.records.drain("n3")

@@ -307,3 +307,23 @@ async def test_an_idle_log_soon_costs_no_requests(heard, down) -> None:
         assert not {ListSegments, Advance, Append} & set(heard)
         # This is the periodic check of every log on the node.
         assert sum(key == keys.manifest("orders") for _, key in requests) <= 2
+
+
+@on_virtual_time
+async def test_by_default_entries_leave_the_journals_after_a_minute():
+    async with a_fleet(*NODES) as fleet:
+        log = await create(fleet.client("idle"))
+        async with log.open_writer() as writer:
+            await writer.append(b"one")
+            await fleet.settle(55_000)
+            assert await states(fleet.client("observer")) == [State.OPEN]
+            await fleet.settle(15_000)
+            assert await states(fleet.client("observer")) == [State.SEALED]
+
+
+@on_virtual_time
+async def test_by_default_a_dead_writers_entries_leave_them_a_minute_later():
+    async with a_fleet(*NODES) as fleet:
+        await dead_writer(fleet)
+        await fleet.settle(CLOSED_MS + 30_000)
+        assert await states(fleet.client("observer")) == [State.SEALED]

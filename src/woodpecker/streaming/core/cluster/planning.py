@@ -10,8 +10,10 @@ from dataclasses import field, replace
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.costs import LONGEST_WAIT_MS, MONTH_S, RequestPrices, block_every_ms
+from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.indexing import is_large
 from woodpecker.log.rules.manifest import Options
+from woodpecker.log.rules.rolling import max_age_ms
 from woodpecker.log.rules.window import MOST_WRITING_SLOTS, REQUEST_BYTES
 
 MIB, GIB = 1 << 20, 1 << 30
@@ -137,13 +139,13 @@ def _kept_gib(load: Workload) -> float:
     return load.bytes_s * load.days * 86_400 / GIB
 
 
-def _sealing_usd(load: Workload, blocks_s: float, prices: Prices) -> float:
+def _sealing_usd(kind: Kind, load: Workload, blocks_s: float, prices: Prices) -> float:
     """Return the monthly cost of sealing: one read per block object, and an index or a rewrite."""
     options = Options()
     segments = MONTH_S * max(
         load.bytes_s / options.segment_max_bytes,
         blocks_s / options.segment_max_blocks,
-        1 / options.segment_max_age_s,
+        1000 / max_age_ms(options, kind),
     )
     month_bytes = MONTH_S * load.bytes_s
     if blocks_s and is_large(month_bytes / segments, MONTH_S * blocks_s / segments):
@@ -195,7 +197,7 @@ def _object(mode: str, wait_ms: float, load: Workload, prices: Prices, speeds: S
         puts_s=blocks_s,
         p50_ms=held_ms * middle + put_ms,
         p99_ms=held_ms + put_ms + speeds.put_p99_ms - speeds.put_ms,
-        requests_usd=requests + _sealing_usd(load, blocks_s, prices),
+        requests_usd=requests + _sealing_usd(Kind.OBJECT, load, blocks_s, prices),
         storage_usd=_kept_gib(load) * prices.storage,
         machines_usd=0,
         note=f"too fast for one log: about {most / 1e6:.0f} MB/s" if load.bytes_s > most else "",
@@ -211,7 +213,7 @@ def _quorum(load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
         puts_s=0,
         p50_ms=speeds.rtt_ms + speeds.sync_ms + OURS_MS,
         p99_ms=speeds.rtt_ms + 2 * speeds.sync_p99_ms + OURS_MS,
-        requests_usd=_sealing_usd(load, 0, prices),
+        requests_usd=_sealing_usd(Kind.QUORUM, load, 0, prices),
         storage_usd=_kept_gib(load) * prices.storage,
         machines_usd=replicas * prices.node + moved,
         note=f"of this ${moved:,.0f} for traffic between zones; nodes serve other logs too",
