@@ -137,7 +137,9 @@ class LogObjects:
         key = keys.caller_object(self._log_id, name)
         store = await self._store(storage)
         is_synced = await creating.checks_writes(store)
-        await store.write_stream(key, WideStream(parts, 0, long_lived, is_narrow=True))
+        await store.write_stream(
+            key, WideStream(parts, 0, long_lived, is_narrow=True, is_read_back=True)
+        )
         await self._confirm(store, key, name)
         return self._counted("sync" if is_synced else "read_back")
 

@@ -51,6 +51,7 @@ from woodpecker.log.rules.register import EMPTY_REGISTER, Register
 from woodpecker.log.rules.retention import fold_due, spill_due
 from woodpecker.log.rules.service_logs import may_be_used
 from woodpecker.log.rules.transitions import apply
+from woodpecker.log.storage.base import WideStream
 from woodpecker.log.upkeep.deletion import delete_log
 
 PASSES = 2
@@ -475,7 +476,7 @@ class _Writing:
         log_id = self._manifest.log_id
         key = keys.sealed(log_id, segment.id, segment.end.seq, segment.end.digest)
         scan = ChainScan(log_id, segment, f"segment {segment.id}")
-        await self._objects.write_stream(key, self._parts(scan))
+        await self._objects.write_stream(key, WideStream(self._parts(scan), 0, is_read_back=True))
         check = await check_sealed(self._objects, key, log_id, segment)
         self._register = check.register
         return replace(segment, state=State.SEALED, sealed=check.sealed)

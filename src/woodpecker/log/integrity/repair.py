@@ -96,7 +96,9 @@ async def _rewrite(
     async def write() -> None:
         again = Parts(source(), manifest, segment, padding=padding)
         async with closing(again.joined(before)) as stream:
-            await objects.write_stream(sealed.key, WideStream(stream, 0, is_retried=True))
+            await objects.write_stream(
+                sealed.key, WideStream(stream, 0, is_retried=True, is_read_back=True)
+            )
 
     await with_retries(env.runtime, write, OutcomeUnknown, tries=WRITE_TRIES)
     await check_sealed(objects, sealed.key, manifest.log_id, segment)

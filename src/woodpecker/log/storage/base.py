@@ -36,6 +36,7 @@ class WideStream:
         is_retried: the caller sends everything again after OutcomeUnknown, so the store may try a
             short time limit first.
         is_narrow: memory matters more than speed, so the store sends less at once than usual.
+        is_read_back: the caller checks the stored object itself, so the store need not.
     """
 
     parts: AsyncIterable[Buffer]
@@ -43,6 +44,7 @@ class WideStream:
     long_lived: bool = True
     is_retried: bool = False
     is_narrow: bool = False
+    is_read_back: bool = False
 
     def __aiter__(self) -> AsyncIterator[Buffer]:
         return aiter(self.parts)

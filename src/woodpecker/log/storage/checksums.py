@@ -81,7 +81,7 @@ class Checksums:
             checked: sends it with its checksum, and may raise WrongDigest.
             plain: sends it without one.
         """
-        while await self._may_send():
+        while await self.is_trusted():
             pauses = self._pauses
             try:
                 await checked()
@@ -119,7 +119,8 @@ class Checksums:
                 if self._litter[key] <= now_ms:
                     del self._litter[key]
 
-    async def _may_send(self) -> bool:
+    async def is_trusted(self) -> bool:
+        """Return whether the bucket compares checksums, and probe it if that is unknown [L65]."""
         if self._is_trusted or self._is_paused:
             return self._is_trusted
         async with self._probing:

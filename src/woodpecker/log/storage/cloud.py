@@ -4,6 +4,7 @@ Rules, each against a measured behaviour of the SDK or of a service:
 - A conditional write that may have arrived is not sent again (``cloud_policy.py``); the caller reads back.
 - A buffer the SDK gets must never change: it is sent without a copy, perhaps after a cancellation.
 - A write to S3 carries a checksum, unless the bucket refuses those. A damaged one is sent again [C1041].
+- A write succeeds only once a checksum, its ETag or a read has shown that it is intact [C1042].
 - Only S3 and GCS themselves are trusted to sort listings by bytes. Compatible services, and Azure with
   hierarchical names, put directories first; those are listed whole and sorted here.
 - The process must live a moment after the last request, or the interpreter may crash at exit.
@@ -26,6 +27,7 @@ from typing import TYPE_CHECKING
 import obstore
 
 from woodpecker.base.runtime.forks import use_threads_of
+from woodpecker.base.runtime.prefetch import closing
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.waves import in_waves
@@ -39,7 +41,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.log.rules.store_errors import StoreRefused
-from woodpecker.log.storage import cloud_config, cloud_errors, cloud_forbidding
+from woodpecker.log.storage import cloud_config, cloud_digests, cloud_errors, cloud_forbidding
 from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, WideStream
 from woodpecker.log.storage.checksums import PROBE, Checksum, Checksums, WrongDigest
 from woodpecker.log.storage.cloud_policy import TRIES, BucketRequest, RequestPolicy
@@ -62,6 +64,7 @@ DELETED_KEY_BYTES = 16 << 10
 # A smaller object is read back with one request, which costs less than a probe of checksums.
 CHECKED_BYTES = 4 << 20
 DAMAGED_TRIES = 3
+MD5_DIGITS = 32
 DRAIN_MS = 20.0
 EXIT_PAUSE_S = 0.02
 
@@ -104,7 +107,8 @@ class CloudObjectStore:
         self._sends_crc = settings.scheme == "s3"
         self._has_taken_crc = False
         self._can_prove = cloud_config.can_prove(settings, self._env)
-        self._checksums = Checksums(self, runtime, is_aws=cloud_config.is_aws(settings, self._env))
+        self._is_aws = cloud_config.is_aws(settings, self._env)
+        self._checksums = Checksums(self, runtime, is_aws=self._is_aws)
         self.checksum_probes = 0  # sent so far; they count towards the cost
         self._long_lived: Attributes | None = (
             {"Storage-Class": settings.storage_class} if settings.storage_class else None
@@ -123,6 +127,11 @@ class CloudObjectStore:
         return self._settings.url
 
     async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
+        body = frozen(data)
+        result = await self._create(key, body, long_lived=long_lived)
+        return await self._intact(key, body, result, self._long_lived if long_lived else None)
+
+    async def _create(self, key: str, data: Buffer, *, long_lived: bool) -> PutResult:
         if self._has_conditions:
             put = partial(self._put, key=key, data=data, mode="create", long_lived=long_lived)
             return await self._with_checksum(key, put)
@@ -132,7 +141,7 @@ class CloudObjectStore:
     async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
         """See the port. Only S3 is asked for a proof, and only for large objects."""
         if len(data) <= CHECKED_BYTES or not self._can_prove:
-            await self.create(key, data, long_lived=long_lived)
+            await self._create(key, data, long_lived=long_lived)
             return False
         checked = partial(self._create_with, "right", check_key(key), data, long_lived=long_lived)
         plain = partial(self._put, self._session, key, data, "create", long_lived=long_lived)
@@ -147,9 +156,9 @@ class CloudObjectStore:
         if not self._has_conditions:
             self._check_open()
             raise InvalidRequest(cloud_forbidding.explain_no_swap(self._settings))
-        mode = await self._update_mode(key, etag)
-        put = partial(self._put, key=key, data=data, mode=mode, etag=etag)
-        return await self._with_checksum(key, put)
+        mode, body = await self._update_mode(key, etag), frozen(data)
+        put = partial(self._put, key=key, data=body, mode=mode, etag=etag)
+        return await self._intact(key, body, await self._with_checksum(key, put), None)
 
     async def get(
         self, key: str, *, start: int = 0, length: int | None = None
@@ -204,19 +213,28 @@ class CloudObjectStore:
 
     async def write_stream(self, key: str, parts: AsyncIterable[Buffer]) -> int:
         check_key(key)
-        is_long_lived = not isinstance(parts, WideStream) or parts.long_lived
-        attributes = self._long_lived if is_long_lived else None
+        hints = parts if isinstance(parts, WideStream) else WideStream(parts, 0)
+        attributes = self._long_lived if hints.long_lived else None
         async with self._tracked():
             source = aiter(parts)
             head = await read_head(source)
             size = sum(map(len, head))
             if size <= PART_BYTES:
-                put = partial(self._overwrite, key=key, body=b"".join(head), attributes=attributes)
-                await self._with_checksum(key, put)
+                body = b"".join(head)
+                put = partial(self._overwrite, key=key, body=body, attributes=attributes)
+                result = await self._with_checksum(key, put)
+                if not hints.is_read_back:
+                    await self._intact(key, body, result, attributes, is_guarded=False)
                 return size
-            is_retried = isinstance(parts, WideStream) and parts.is_retried
-            upload = self._upload(key, attributes, is_retried=is_retried)
-            return await upload.run(head, source, parts_at_once(parts))
+            upload = self._upload(key, attributes, is_retried=hints.is_retried)
+            if hints.is_read_back:
+                return await upload.run(head, source, parts_at_once(parts))
+            digests = cloud_digests.PartDigests(PART_BYTES)
+            async with closing(digests.passing(head, source)) as hashed:
+                size = await upload.run([], hashed, parts_at_once(parts))
+            if cloud_digests.reported(upload.e_tag) != digests.e_tag:
+                await self._compare_parts(key, size, digests.parts)
+            return size
 
     async def delete(self, keys: Sequence[str]) -> None:
         self._check_open()
@@ -277,6 +295,74 @@ class CloudObjectStore:
         is_aws = self._settings.scheme == "s3" and not self._settings.sorted_listing
         return "set express=true for a directory bucket" if is_aws else "leave out sorted_listing"
 
+    # ---------------------------------------------------------------------------- checks of writes
+
+    async def _intact(
+        self,
+        key: str,
+        body: bytes | memoryview,
+        result: PutResult,
+        attributes: Attributes | None,
+        *,
+        is_guarded: bool = True,
+    ) -> str:
+        """Return the etag of a write once it is known to be intact, and repair it if not [C1042].
+
+        Args:
+            is_guarded: others may write the key too, so only the damaged version is replaced.
+        """
+        for tries in range(DAMAGED_TRIES):
+            etag = self._etag(result["e_tag"], result["version"])
+            if await self._is_proven(key, body, result, has_crc=not tries and self._sends_crc):
+                return etag
+            try:
+                there, info = await self.get(key)
+                # Whoever has replaced the object since has read it, or did not need it.
+                if info.etag != etag or bytes(there) == bytes(body):
+                    return etag
+                _log.warning("%s: %s was damaged on its way, and is sent again", self.url, key)
+                is_swap = is_guarded and self._has_conditions
+                mode = await self._update_mode(key, etag) if is_swap else "overwrite"
+                attempt = self._put_attempt(self._session, key, body, mode, attributes)
+                async with self._tracked():
+                    result = await self._policy.write(key, len(body), attempt)
+            except NotFound:
+                return etag
+            except WoodpeckerError as error:
+                raise OutcomeUnknown(f"{key} was written, but may be damaged: {error}") from error
+            except cloud_errors.SDK_ERRORS as error:
+                cause = self._map_write(error, key, self._session, etag=etag)
+                raise OutcomeUnknown(f"{key} was damaged on its way: {cause}") from error
+        raise self._damaged(key)
+
+    async def _is_proven(
+        self, key: str, body: bytes | memoryview, result: PutResult, *, has_crc: bool
+    ) -> bool:
+        """Whether the bucket has compared a checksum, or has reported the right one."""
+        if not body or key.startswith("probe/") or (has_crc and self._is_aws):
+            return True
+        # Only for large writes is a probe of the bucket cheaper than their MD5.
+        is_large = len(body) > cloud_digests.INLINE_BYTES
+        if is_large and has_crc and self._can_prove and await self._checksums.is_trusted():
+            return True
+        e_tag = cloud_digests.reported(result["e_tag"])
+        return len(e_tag) == MD5_DIGITS and e_tag == (await cloud_digests.digest_of(body)).hex()
+
+    async def _compare_parts(self, key: str, size: int, digests: Sequence[bytes]) -> None:
+        """Read a multipart upload back. Raises: OutcomeUnknown."""
+        for number, digest in enumerate(digests):
+            try:
+                there, info = await self.get(key, start=number * PART_BYTES, length=PART_BYTES)
+            except WoodpeckerError as error:
+                raise OutcomeUnknown(f"{key} was written, but may be damaged: {error}") from error
+            if info.size != size or await cloud_digests.digest_of(there) != digest:
+                raise self._damaged(key)
+
+    def _damaged(self, key: str) -> OutcomeUnknown:
+        return OutcomeUnknown(
+            f"{self.url}: {key} has other bytes than were sent; check the proxies on the way"
+        )
+
     # --------------------------------------------------------------------------------- one request
 
     async def _put(
@@ -288,15 +374,14 @@ class CloudObjectStore:
         *,
         etag: str = "",
         long_lived: bool = False,
-    ) -> str:
+    ) -> PutResult:
         body, attributes = frozen(data), self._long_lived if long_lived else None
         attempt = self._put_attempt(session, check_key(key), body, mode, attributes)
         async with self._tracked():
             try:
-                result = await self._policy.write(key, len(body), attempt)
+                return await self._policy.write(key, len(body), attempt)
             except cloud_errors.SDK_ERRORS as error:
                 raise self._map_write(error, key, session, etag=etag) from error
-        return self._etag(result["e_tag"], result["version"])
 
     async def _with_checksum[T](self, key: str, put: Callable[[CloudSession], Awaitable[T]]) -> T:
         """Write with a checksum, or without one if the bucket takes none [C1041]."""
@@ -343,7 +428,7 @@ class CloudObjectStore:
 
     async def _overwrite(
         self, session: CloudSession, key: str, body: bytes, attributes: Attributes | None
-    ) -> None:
+    ) -> PutResult:
         """Write without a condition. The key determines the content, so any try may be repeated."""
         map_error = partial(self._map_write, key=key, session=session)
 
@@ -352,7 +437,7 @@ class CloudObjectStore:
             return is_passing and not cloud_errors.has_wrong_digest(error)
 
         try:
-            await self._policy.send(
+            return await self._policy.send(
                 BucketRequest("write", key, len(body)),
                 self._put_attempt(session, key, body, "overwrite", attributes),
                 may_repeat,

@@ -81,6 +81,7 @@ class Upload:
         self._queue: asyncio.Queue[Buffer | None] = asyncio.Queue(maxsize=1)
         self._gave_up = False
         self._scope = Scope(runtime)
+        self.e_tag: str | None = None  # of the finished object
 
     async def run(self, head: list[Buffer], rest: AsyncIterator[Buffer], at_once: int) -> int:
         """Write the object; return its size in bytes.
@@ -102,7 +103,7 @@ class Upload:
             async for buffer in rest:
                 size += await self._hand_over(kept(buffer), sending)
             await self._hand_over(None, sending)
-            await share_of(sending)
+            self.e_tag = (await share_of(sending))["e_tag"]
         except BaseException:
             await self._abandon(sending)
             raise

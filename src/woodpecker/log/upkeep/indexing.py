@@ -63,7 +63,9 @@ async def store_index(env: Environment, objects: ObjectStore, key: str, data: by
     # The key determines the content, so writing it again is harmless.
     await with_retries(
         env.runtime,
-        lambda: objects.write_stream(key, WideStream(parts(), 0, long_lived=False)),
+        lambda: objects.write_stream(
+            key, WideStream(parts(), 0, long_lived=False, is_read_back=True)
+        ),
         OutcomeUnknown,
         tries=WRITE_TRIES,
     )

@@ -312,7 +312,9 @@ async def _write(
         # the writer's.
         at_once_bytes, extra_bytes = usual_bytes + extra_bytes, 0
         async with closing(parts.joined(before)) as stream:
-            hinted = WideStream(stream, at_once_bytes, is_long_lived, is_retried=True)
+            hinted = WideStream(
+                stream, at_once_bytes, is_long_lived, is_retried=True, is_read_back=True
+            )
             await objects.write_stream(key, hinted)
 
     try:

@@ -1,11 +1,15 @@
 """A small HTTP server on loopback that gives the answers a test asks for, and remembers the requests."""
 
+import hashlib
 import http.server
 import ssl
 import threading
 from collections.abc import Callable
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+
+# In an answer's headers, this stands for the ETag that S3 gives the request's body.
+MD5 = "md5 of the body"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,6 +44,10 @@ class Answers:
         return self.answer(request)
 
 
+def etag_of(body: bytes) -> str:
+    return f'"{hashlib.md5(body, usedforsecurity=False).hexdigest()}"'
+
+
 @contextmanager
 def serving(answer: Callable[[Request], Answer], tls: ssl.SSLContext | None = None):
     """Serve until the block ends."""
@@ -57,7 +65,7 @@ def serving(answer: Callable[[Request], Answer], tls: ssl.SSLContext | None = No
             self.send_response_only(given.status)
             length = given.headers.get("content-length", str(len(given.body)))
             for name, value in (given.headers | {"content-length": length}).items():
-                self.send_header(name, value)
+                self.send_header(name, etag_of(body) if value == MD5 else value)
             self.end_headers()
             if self.command != "HEAD":
                 self.wfile.write(given.body)

@@ -1,7 +1,7 @@
 """Requests go where the AWS files send them, and an identity that is not followed is refused."""
 
 import pytest
-from tests.unit.log.storage.answers_kit import Answer, serving
+from tests.unit.log.storage.answers_kit import MD5, Answer, serving
 
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import InvalidRequest
@@ -141,7 +141,7 @@ def test_files_that_windows_saved_are_read(files, encoding):
 
 @pytest.mark.parametrize("scheme", ["s3", "oss", "cos"])
 async def test_a_custom_domain_stands_for_the_bucket(scheme):
-    with serving(lambda _: Answer(headers={"etag": '"e"'})) as service:
+    with serving(lambda _: Answer(headers={"etag": MD5})) as service:
         url = f"{scheme}://b/p?cname=true&region=r&access_key_id=a&secret_access_key=b"
         settings = parse_store_url(url, endpoint=service.endpoint.replace("127.0.0.1", "localhost"))
         store = CloudObjectStore(settings, SystemRuntime(), env={})

@@ -6,7 +6,7 @@ import re
 from datetime import timedelta
 
 import pytest
-from tests.unit.log.storage.answers_kit import Answer, refusal, serving
+from tests.unit.log.storage.answers_kit import MD5, Answer, etag_of, refusal, serving
 
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import (
@@ -17,6 +17,7 @@ from woodpecker.errors import (
     Unavailable,
 )
 from woodpecker.log.storage import cloud_config, cloud_session
+from woodpecker.log.storage.base import WideStream
 from woodpecker.log.storage.cloud import CloudObjectStore
 from woodpecker.log.storage.cloud_stream import PART_BYTES
 from woodpecker.log.storage.url import parse_store_url
@@ -134,18 +135,21 @@ def test_the_sdk_has_time_to_repeat_a_part_that_timed_out(timeout_ms) -> None:
     assert config["retry_timeout"] > 3 * timedelta(milliseconds=timeout_ms)
 
 
+ETAG = etag_of(b"1").strip('"')
+
+
 def locked(request):
     if request.method == "PUT" and "x-amz-checksum-sha256" not in request.headers:
         return refusal(400, "InvalidRequest", CHECKSUM_WANTED)
     body = b"<Result><UploadId>1</UploadId><ETag>1</ETag></Result>"
-    return Answer(headers={"etag": '"1"'}, body=body if request.method == "POST" else b"")
+    return Answer(headers={"etag": MD5}, body=body if request.method == "POST" else b"")
 
 
 async def test_all_writes_that_were_refused_together_are_repeated_with_a_checksum() -> None:
     with serving(locked) as service:
         store = open_store("s3", service.endpoint)
         written = await asyncio.gather(*(store.create(f"k{one}", b"1") for one in range(4)))
-        assert written == ["1"] * 4
+        assert written == [ETAG] * 4
         await store.close()
 
 
@@ -154,7 +158,7 @@ async def test_a_write_gets_new_credentials_and_then_a_checksum(monkeypatch) -> 
     first = [refusal(403, "ExpiredToken")]
     with serving(lambda request: first.pop() if first else locked(request)) as service:
         store = open_store("s3", service.endpoint)
-        assert await store.create("a", b"1") == "1"
+        assert await store.create("a", b"1") == ETAG
         await store.close()
 
 
@@ -165,7 +169,10 @@ async def test_an_upload_has_checksums_once_another_write_has_needed_one() -> No
     with serving(locked) as service:
         store = open_store("s3", service.endpoint)
         await store.create("a", b"1")
-        assert await store.write_stream("b", parts()) == PART_BYTES + 1
+        assert (
+            await store.write_stream("b", WideStream(parts(), 0, is_read_back=True))
+            == PART_BYTES + 1
+        )
         await store.close()
 
 
@@ -181,8 +188,8 @@ async def test_a_write_that_is_refused_despite_its_checksum_fails() -> None:
 async def test_a_bucket_that_wants_checksums_gets_them_from_then_on() -> None:
     with serving(locked) as service:
         store = open_store("s3", service.endpoint)
-        assert await store.create("probe/a", b"1") == "1"
-        assert await store.create("probe/b", b"2") == "1"
+        assert await store.create("probe/a", b"1") == ETAG
+        assert await store.create("probe/b", b"1") == ETAG
         assert len(service.requests) == 3
         await store.close()
 

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from tests.kit.conformance.object_store import stream
-from tests.unit.log.storage.answers_kit import Answer, refusal, serving
+from tests.unit.log.storage.answers_kit import MD5, Answer, refusal, serving
 from tests.unit.log.storage.test_cloud_answers import create, open_store, replace
 
 from woodpecker.errors import InvalidRequest, Unavailable
@@ -13,7 +13,7 @@ from woodpecker.log.storage import cloud, cloud_config
 from woodpecker.log.storage.url import parse_store_url
 
 CRC = "x-amz-checksum-crc64nvme"
-STORED, DAMAGED = Answer(headers={"etag": '"1"'}), refusal(400, "BadDigest")
+STORED, DAMAGED = Answer(headers={"etag": MD5}), refusal(400, "BadDigest")
 
 
 async def overwrite(store):

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from tests.unit.log.storage.answers_kit import Answer, refusal, serving
+from tests.unit.log.storage.answers_kit import MD5, Answer, refusal, serving
 
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import InvalidRequest, Unavailable
@@ -11,7 +11,7 @@ from woodpecker.log.storage import cloud_session
 from woodpecker.log.storage.cloud import CloudObjectStore
 from woodpecker.log.storage.url import parse_store_url
 
-DONE = Answer(headers={"etag": '"1"'})
+DONE = Answer(headers={"etag": MD5})
 LATER = "2099-01-01T00:00:00Z"
 
 

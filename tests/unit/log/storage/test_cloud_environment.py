@@ -6,6 +6,7 @@ import os
 import threading
 
 import pytest
+from tests.unit.log.storage.answers_kit import etag_of
 
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import InvalidRequest
@@ -26,11 +27,11 @@ class Service:
             protocol_version = "HTTP/1.1"
 
             def do_PUT(self) -> None:
-                self.rfile.read(int(self.headers.get("Content-Length") or 0))
+                body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
                 headers = {name.lower(): value for name, value in self.headers.items()}
                 asked.append((self.path, headers))
                 self.send_response(201)
-                self.send_header("ETag", '"e"')
+                self.send_header("ETag", etag_of(body))
                 self.send_header("Content-Length", "0")
                 self.end_headers()
 

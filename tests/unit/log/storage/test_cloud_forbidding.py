@@ -1,7 +1,7 @@
 """Alibaba OSS and Tencent COS: where their clients go, with whose keys, and what is refused."""
 
 import pytest
-from tests.unit.log.storage.answers_kit import Answer, Request, refusal, serving
+from tests.unit.log.storage.answers_kit import MD5, Answer, Request, refusal, serving
 
 import woodpecker as wp
 from woodpecker.base.runtime.runtime import SystemRuntime
@@ -62,7 +62,7 @@ async def test_variables_of_aws_have_no_say(monkeypatch) -> None:
     }  # fmt: skip
     for name, value in aws.items():
         monkeypatch.setenv(name, value)
-    with serving(lambda _: Answer(headers={"etag": '"e"'})) as service:
+    with serving(lambda _: Answer(headers={"etag": MD5})) as service:
         settings = parse_store_url("oss://b", endpoint=service.endpoint, region="cn-hangzhou")
         store = CloudObjectStore(settings, RUNTIME, env={**aws, **OSS})
         await store.create("k", b"1")
@@ -97,7 +97,7 @@ async def test_a_create_forbids_to_overwrite_and_is_sent_once(answer, expected) 
 
 async def test_a_bucket_with_versions_is_refused() -> None:
     def overwrite(request: Request) -> Answer:
-        return Answer(headers={"etag": '"e"'}, body=DELETED if request.method == "POST" else b"")
+        return Answer(headers={"etag": MD5}, body=DELETED if request.method == "POST" else b"")
 
     with serving(overwrite) as service:
         store = CloudObjectStore(

@@ -48,7 +48,8 @@ async def upload(store, *, is_retried=True):
     async def parts():
         yield bytes(3000)
 
-    return await store.write_stream("sealed", WideStream(parts(), 0, is_retried=is_retried))
+    hinted = WideStream(parts(), 0, is_retried=is_retried, is_read_back=True)
+    return await store.write_stream("sealed", hinted)
 
 
 @pytest.mark.parametrize(

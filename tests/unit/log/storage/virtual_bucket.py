@@ -7,6 +7,7 @@ that they raise are those that the real SDK raised for the same HTTP responses.
 import asyncio
 import functools
 import hashlib
+import math
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from types import SimpleNamespace
@@ -15,7 +16,7 @@ import obstore
 import pytest
 from tests.unit.log.storage.answers_kit import refusal, serving
 
-from woodpecker.log.storage import cloud, cloud_config
+from woodpecker.log.storage import cloud, cloud_config, cloud_digests
 from woodpecker.log.storage.cloud_config import open_store
 from woodpecker.log.storage.cloud_errors import SDK_ERRORS
 from woodpecker.log.storage.url import parse_store_url
@@ -77,6 +78,8 @@ class VirtualBucket:
         self.requests = []
         self.download_s = 0.0
         monkeypatch.setattr(cloud, "obstore", self)
+        # Virtual time does not wait for a thread.
+        monkeypatch.setattr(cloud_digests, "INLINE_BYTES", math.inf)
         monkeypatch.setattr(cloud_config, "open_store", lambda *_, **__: self)
 
     def open(self, **options):
@@ -108,7 +111,7 @@ class VirtualBucket:
                 "path": path,
                 "body": body,
                 "size": len(body),
-                "e_tag": f'"{hashlib.sha256(body).hexdigest()}"',
+                "e_tag": f'"{hashlib.md5(body, usedforsecurity=False).hexdigest()}"',
                 "version": None,
                 "last_modified": datetime.fromtimestamp(self.runtime.now_us() / 1e6, UTC),
             }
