@@ -401,12 +401,13 @@ class DiskStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetentionHolder:
-    """A subscription, queue or replica that keeps messages beyond the limits of their channel."""
+    """Somebody who keeps messages that ``removal`` would remove. ``subscription`` is their label."""
 
     channel: str = ""
     subscription: str = ""
     size_bytes: int = 0
     replica: str = ""
+    removal: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

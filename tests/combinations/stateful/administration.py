@@ -172,7 +172,7 @@ async def _trim(trial, handle, before, offsets, hold):
 def expect_trim(trial, offsets, *, hold):
     """Tell the reference of a trim before an offset in each of some partitions."""
     reference = trial.reference
-    holders = reference.stored_subscriptions.values() if hold else ()
+    holders = reference.trim_holders if hold else ()
     for number, offset in offsets.items():
         partition = reference.partitions[number]
         # A subscription's position, at which the trim stops, is known only within these bounds.

@@ -105,6 +105,7 @@ class Partition:
     start: int = 0
     group_offset: int = -1
     promoted_at: int = 0
+    given_up: int = 0  # a replica's trim continues up to this offset as the holders advance
     has_own_offset: bool = False  # the group has committed here, so no copier changes its offset
 
     @property
@@ -220,6 +221,12 @@ class Channel:
         return {name: one for name, one in sorted(self.subscriptions.items()) if one.is_stored}
 
     @property
+    def trim_holders(self):
+        """A Kafka group holds from its first commit on, in all partitions."""
+        begins = {one.number: one.group_offset for one in self.partitions if one.group_offset >= 0}
+        return [*self.stored_subscriptions.values(), *[Subscription(begins=begins)] * bool(begins)]
+
+    @property
     def listed_subscriptions(self):
         return {name: one for name, one in self.stored_subscriptions.items() if not one.is_replica}
 
@@ -280,7 +287,8 @@ class Channel:
         held = min((one.first_needed(partition) for one in holders), default=partition.stable_end)
         newer_bytes = 0
         for entry in reversed(partition.entries[partition.start :]):
-            if 0 < age_s <= now_s - entry.sent_s or 0 < size_bytes <= newer_bytes:
+            is_given_up = entry.offset < partition.given_up
+            if 0 < age_s <= now_s - entry.sent_s or 0 < size_bytes <= newer_bytes or is_given_up:
                 entry.may_expire |= entry.offset < held
             if entry.state != ABORTED and not entry.removed_by:
                 newer_bytes += len(entry.value or b"") + OVERHEAD_BYTES

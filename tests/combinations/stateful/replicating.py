@@ -153,6 +153,8 @@ class Replicate(Step):
         reference.subscriptions[REPLICA] = Subscription(acked=acked, is_replica=True)
         if trim:
             expect_trim(trial, {one.number: one.end for one in reference.partitions}, hold=True)
+            for partition in reference.partitions:
+                partition.given_up = partition.end
         await trial.observe()
 
 

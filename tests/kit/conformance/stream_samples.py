@@ -44,7 +44,9 @@ from woodpecker.streaming.requests.backup import (
 from woodpecker.streaming.requests.broadcasts import BroadcastChecked, CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.groups import (
     ConfigureShareGroup,
+    GroupOffsets,
     ListEnds,
+    ListSlowestGroups,
     PartitionEnds,
     ShareGroupSettings,
 )
@@ -106,7 +108,9 @@ STATUS = frames.PchannelStatus(
     slowed_by_disk=True,
     with_dead_letters=["jobs:1"],
     holders=[
-        frames.RetentionHolder(channel="orders", subscription="mailer", size_bytes=6, replica="r")
+        frames.RetentionHolder(
+            channel="orders", subscription="mailer", size_bytes=6, replica="r", removal="a trim"
+        )
     ],
     disk=frames.DiskStatus(
         directory="/data",
@@ -483,8 +487,13 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         _CURSOR,
     ),
     (
-        requests.ListCursors(pchannel="p0", vcid=5),
-        requests.CursorList(cursors=[_CURSOR, _CURSOR], holds=[_HOLD], has_had_holds=True),
+        requests.ListCursors(pchannel="p0", vcid=5, removal="a trim"),
+        requests.CursorList(
+            cursors=[_CURSOR, _CURSOR],
+            holds=[_HOLD],
+            has_had_holds=True,
+            others=[holds.OtherHold(label="group g", position=_HOLD.position)],
+        ),
     ),
     (requests.DeleteCursor(pchannel="p0", vcid=5, cursor="mailer"), _DONE),
     (
@@ -576,6 +585,10 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
     ),
     (PauseLog(pchannel="p0", pause_ms=400), ConfirmedEnd(seq=9)),
+    (
+        ListSlowestGroups(pchannel="p0", vcids=[7, 8]),
+        GroupOffsets(groups=["g"], vcids=[7], offsets=[3]),
+    ),
     (holds.ListHolds(pchannel="p0", vcid=7), holds.HoldList(holds=[_HOLD], seen=9)),
     (
         holds.SetHold(

@@ -20,6 +20,7 @@ from tests.kit.stream_model.produce.cases import PRODUCE
 from tests.kit.stream_model.queues.cases import QUEUES
 from tests.kit.stream_model.reading import READ
 from tests.kit.stream_model.records import RECORDS
+from tests.kit.stream_model.removals import REMOVALS
 from tests.kit.stream_model.replicas.cases import REPLICAS
 from tests.kit.stream_model.restores.cases import RESTORES
 from tests.kit.stream_model.sink_tombstones import SINK_TOMBSTONES
@@ -58,6 +59,7 @@ PARTS = (
     OVERLAP,
     JOINS,
     STARTS,
+    REMOVALS,
     QUEUES,
     MIRRORS,
     SPLITS,

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from tests.kit.model import cases
 from tests.kit.model.checker import Model
 
-from woodpecker.streaming.core.archive.compaction import TombstoneHold
+from woodpecker.streaming.core.removal import Limit
 from woodpecker.tables.iceberg.core.progress import misses_tombstone
 
 TOMBSTONE, END = 1, 3
@@ -41,7 +41,7 @@ class State(NamedTuple):
 class Rules:
     """A mutant replaces one of these."""
 
-    keeps: Callable[[TombstoneHold, tuple[int, int], int], bool] = TombstoneHold.keeps
+    keeps: Callable[[Limit, tuple[int, int], int], bool] = Limit.keeps
     misses_tombstone: Callable[..., bool] = misses_tombstone
     checks_after_read: bool = True
     records_removal: bool = True
@@ -71,7 +71,7 @@ class TombstoneModel(Model[State]):
         if not state.has_stopped:
             yield from self._of_sink(state)
         yield "the subscription is deleted", state._replace(was_released=True)
-        hold = TombstoneHold() if state.was_released else TombstoneHold((state.held, 0))
+        hold = Limit() if state.was_released else Limit((state.held, 0))
         if not self._rules.keeps(hold, _AFTER_TOMBSTONE, TOMBSTONE + 1):
             yield "compaction decides to remove the tombstone", state._replace(is_doomed=True)
         if state.is_doomed:

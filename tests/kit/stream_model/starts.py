@@ -26,6 +26,7 @@ from woodpecker.streaming.core.batch_meta import (
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.read.start import ChannelStart, stored_start
+from woodpecker.streaming.core.removal import HolderKind, MessageHold, Removal, limit_of
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.admission import meta_of
 
@@ -123,7 +124,8 @@ class StartModel(Model[State]):
 
     def _cutting(self, state: State) -> Iterator[tuple[Any, State]]:
         subscribed = state.subscribed if self.rules.respects_holds else None
-        expiry = with_holds(_folded(()), VCID, Expiry(tick=NOW), subscribed=subscribed)
+        holds = [MessageHold(HolderKind.SUBSCRIPTION, "s", subscribed)] if subscribed else []
+        expiry = with_holds(Expiry(tick=NOW), limit_of(Removal.RETENTION, holds))
         for offset in range(1, len(MESSAGES) + 1):
             yield ("a user deletes below", offset), state._replace(log=(*state.log, offset))
             if state.expiring is None and expiry.covers(cut_at(offset), last_tick=0):

@@ -77,7 +77,7 @@ async def test_lag_leaves_out_messages_that_were_removed():
         await client.create("a")
         await client.produce("a", batch(b"1", b"2", b"3"))
         await commit(client, "group", "a", 1)
-        await (await service.native.open_channel("a")).trim("latest")
+        await (await service.native.open_channel("a")).trim("latest", force=True)
         await client.produce("a", batch(b"4"))
         group = await admin_of(service).describe("group")
         assert lags(group) == [("a", 0, 1, 1)]
@@ -96,7 +96,7 @@ async def test_an_unused_group_keeps_its_offsets_while_their_messages_exist(monk
         await commit(client, "current", "a", 3)
         await service.runtime.sleep_ms(30_000)
         assert lags(await admin_of(service).describe("behind")) == [("a", 0, 1, 2)]
-        await (await service.native.open_channel("a")).trim("latest")
+        await (await service.native.open_channel("a")).trim("latest", force=True)
         await service.runtime.sleep_ms(30_000)
         assert "behind" not in service.context.groups.log_of("behind").groups
         assert lags(await admin_of(service).describe("current")) == [("a", 0, 3, 0)]

@@ -17,6 +17,7 @@ from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.completion import channel_names
 from woodpecker.cli.common.confirming import Yes, confirm
+from woodpecker.cli.common.holders import holders_of_deletion, needed_by
 from woodpecker.cli.common.output import (
     bytes_text,
     counted,
@@ -567,13 +568,18 @@ def delete(
     """Delete a channel with all its messages, subscriptions and replicas' snapshots."""
     session: Session = ctx.obj
     session.writable()
+    holders: list[str] = []
     if confirming.can_ask() and not yes:
         from woodpecker.cli.channel.replicas import summary
 
         found = with_admin(session, lambda admin: _replicas_of(admin.environment, name))
         for replica in found or ():
             print(f"This also deletes replica {summary(replica)}.", file=sys.stderr)
-    confirm(f"delete channel {name} and all of its messages and snapshots", yes=yes)
+        holders = with_streaming(
+            session, lambda client: holders_of_deletion(client, name), timeout_s=ASK_TIMEOUT_S
+        )
+    what = f"delete channel {name} and all of its messages and snapshots"
+    confirm(what + needed_by(holders), yes=yes)
 
     async def work(client: StreamingClient) -> None:
         try:

@@ -7,6 +7,7 @@ import typer
 
 from woodpecker.cli.channel.channels import ChannelName
 from woodpecker.cli.common.confirming import Yes, confirm
+from woodpecker.cli.common.holders import needed_by
 from woodpecker.cli.common.output import bytes_text, counted, print_json
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_streaming
@@ -37,18 +38,19 @@ def trim(
     force: Annotated[
         bool,
         typer.Option(
-            "--force", help="Also remove messages that a subscription, queue or replica needs."
+            "--force", help="Also remove messages that a consumer or replica still needs."
         ),
     ] = False,
     yes: Yes = False,
 ) -> None:
     """Remove the oldest messages of a channel.
 
-    It stops at the slowest subscription, queue or replica, unless you add --force.
+    It stops at the slowest subscription, queue, replica or Kafka group, unless you add --force.
     Other channels in the same log keep their messages. `woodpecker docs retention` explains when
     the space is freed.
     """
     from woodpecker.app.positions import start_of
+    from woodpecker.streaming.core.removal import holder_of, release_command
 
     session: Session = ctx.obj
     if not dry_run:
@@ -64,7 +66,7 @@ def trim(
 
     if not (dry_run or yes):
         found, _ = run(dry_run=True)
-        confirm(f"remove {_size(found)} from channel {name}", yes=yes)
+        confirm(f"remove {_size(found)} from channel {name}{needed_by(found.behind)}", yes=yes)
     report, partitions = run(dry_run=dry_run)
     if session.is_json:
         facts = asdict(report)
@@ -75,25 +77,32 @@ def trim(
     print(f"channel {name} {begins} at seq {report.position.seq}{where}")
     print(f"{'would remove' if dry_run else 'removed'} {_size(report)}")
     if report.held_by:
-        replica = report.held_by.removeprefix("replica.")
-        holder = f"subscription {replica}" if replica == report.held_by else f"replica {replica}"
+        holder = holder_of(report.held_by)
         print(f"{holder} holds back the rest: --force trims past it")
+        if command := release_command(holder, name):
+            print(f"if nobody needs it any longer, run `{command}`")
     _print_advice(name, report.behind, partitions)
 
 
 def _print_advice(name: str, behind: tuple[str, ...], partitions: int) -> None:
     """Say how each subscription continues. A needless reset would repeat finished work."""
     from woodpecker.streaming.client.queues.redrive import CURSOR_PREFIX
+    from woodpecker.streaming.core.removal import HolderKind, holder_of
     from woodpecker.tables.iceberg.core.names import table_of
 
     stopped = []
     for cursor in behind:
+        kind = holder_of(cursor).kind
         if cursor.startswith(CURSOR_PREFIX):
             print(
                 f"subscription {cursor} had not sent back all of these dead letters. The next "
                 "`woodpecker subscription redrive` skips them"
             )
-        elif cursor.startswith("replica."):
+        elif kind in (HolderKind.GROUP, HolderKind.SHARE_GROUP):
+            print(f"{cursor} had not read all of these messages, and misses them")
+        elif kind is HolderKind.BACKUP:
+            print("the running backup may lack dead letters of these messages: make another one")
+        elif kind is HolderKind.REPLICA:
             print(
                 f"the snapshots of {cursor} lack some of these messages. If that replica still "
                 "runs, save a snapshot before it stops, or its state is lost"

@@ -36,6 +36,7 @@ from woodpecker.streaming.core.channels.topic_attributes import (
 )
 from woodpecker.streaming.core.offsets import newest_of
 from woodpecker.streaming.core.read.isolation import last_stable
+from woodpecker.streaming.core.removal import Removal
 from woodpecker.streaming.core.write.rates import Mode
 from woodpecker.streaming.node.holders import check_holds
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -465,7 +466,7 @@ class LedPartition:
             raise KafkaRefusal(
                 Error.OFFSET_OUT_OF_RANGE, f"offset {before} is beyond the end, {end}"
             )
-        check = partial(check_holds, self._leader, self.vcid)
+        check = partial(check_holds, self._leader, self.vcid, Removal.DELETE_RECORDS)
         try:
             return await delete_below(self._leader, self.vcid, before, check)
         except refusals.Refused as error:

@@ -34,6 +34,7 @@ from woodpecker.streaming.core.channels.protection import check_deletable
 from woodpecker.streaming.core.channels.topic_policy import Options, policy_of, settings_for
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.removal import HolderKind, Removal, holder_of, labels_that_stop
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import Locate
 
@@ -205,6 +206,9 @@ async def _contents(backend: Backend, name: str) -> list[str]:
     lost = [_messages(kept.messages, kept.bytes, is_exact=kept.is_exact)]
     if subscriptions:
         lost.append(_listed(backend, "subscription", subscriptions, name))
+    holders = [holder_of(label) for label in kept.behind]
+    if groups := {holder.name for holder in holders if holder.kind is HolderKind.GROUP}:
+        lost.append(f"the unread messages of {_listed(backend, 'Kafka group', groups, name)}")
     if replicas:
         listed = _listed(backend, "replica", {replica.name for replica in replicas}, name)
         snapshots = sum(len(replica.snapshots) for replica in replicas)
@@ -222,7 +226,8 @@ async def _older_than(
     async with backend.service() as client:
         channel = await client.open_channel(info.name)
         async with in_time(backend, channel, PREVIEW_S):
-            return await _older(channel, datetime.fromtimestamp(before_us / 1e6, UTC), count_ms)
+            old = await _older(channel, datetime.fromtimestamp(before_us / 1e6, UTC), count_ms)
+    return replace(old, behind=tuple(labels_that_stop(Removal.RETENTION, old.behind)))
 
 
 def _held(backend: Backend, info: ChannelInfo, before_us: int, old: ChannelTrim) -> str:

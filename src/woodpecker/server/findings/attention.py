@@ -24,6 +24,7 @@ from woodpecker.streaming.core.cluster.held_producers import (
 from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.core.cluster.mixture import Part
 from woodpecker.streaming.core.cluster.workers import member_of
+from woodpecker.streaming.core.removal import HolderKind, Removal, holder_of, release_command
 from woodpecker.streaming.frames import DiskStatus, PchannelStatus
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
@@ -258,26 +259,33 @@ def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
 
 
 def _of_holders(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
-    """A notice for each of the subscriptions that keep the most beyond retention."""
+    """A notice for each of the holders that keep the most from being removed."""
     held = Counter[tuple[str, str, str]]()
     for pchannel in pchannels:
         for holder in pchannel.status.holders if pchannel.status else ():
-            held[holder.channel, holder.subscription, holder.replica] += holder.size_bytes
-    for (channel, name, replica), size_bytes in held.most_common(NAMED_HOLDERS):
-        if size_bytes >= MUCH_HELD_BYTES and replica:
-            yield Need(
-                level=NOTICE,
-                text=f"Replica {replica} keeps about {size_bytes / 1e9:,.1f} GB of {channel} that "
-                "retention would remove. Let it save snapshots, or delete it if nobody needs its state.",
-                command=shlex.join(["woodpecker", "replica", "describe", channel, replica]),
+            removal = holder.removal or Removal.RETENTION
+            held[holder.channel, holder.subscription, removal] += holder.size_bytes
+    for (channel, label, removal), size_bytes in held.most_common(NAMED_HOLDERS):
+        if size_bytes < MUCH_HELD_BYTES:
+            return
+        hold = holder_of(label)
+        advice = "Let it catch up, or delete it if nobody needs these messages."
+        command = release_command(hold, channel)
+        if hold.kind is HolderKind.REPLICA:
+            advice = "Let it save snapshots, or delete it if nobody needs its state."
+            command = shlex.join(["woodpecker", "replica", "describe", channel, hold.name])
+        who = f"{hold.kind.capitalize()} {hold.name}"
+        why = f"that {removal} would remove"
+        if hold.kind is HolderKind.REPLICA and removal == Removal.REPLICA_TRIM:
+            why = "since its oldest snapshot"
+            advice = (
+                "Start a node that saves with trim=True, which keeps its state and works even on "
+                "a full disk, or delete the replica if nobody needs its state."
             )
-        elif size_bytes >= MUCH_HELD_BYTES:
-            yield Need(
-                level=NOTICE,
-                text=f"Subscription {name} keeps about {size_bytes / 1e9:,.1f} GB of {channel} that "
-                "retention would remove. Let it catch up, or delete it if nobody needs these messages.",
-                command=shlex.join(["woodpecker", "subscription", "delete", channel, name]),
-            )
+        elif removal == Removal.MIRROR:
+            why = "that the mirror's source has removed"
+        text = f"{who} keeps about {size_bytes / 1e9:,.1f} GB of {channel} {why}. {advice}"
+        yield Need(level=NOTICE, text=text, command=command)
 
 
 def _of_clocks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:

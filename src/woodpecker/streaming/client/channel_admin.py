@@ -106,23 +106,23 @@ class ChannelAdmin(QueueAdmin):
 
         They disappear at once, and their space is freed later in the background.
 
-        The trim stops at the subscription that is furthest behind, so it keeps what a subscriber,
-        a queue, a replica or a sink still needs. The report's ``held_by`` then names it. Kafka's
-        groups do not stop a trim.
+        The trim stops at the holder that is furthest behind, so it keeps what a subscription, a
+        queue, a replica, a sink, a Kafka group or a share group still needs. The report's
+        ``held_by`` then names it.
 
         Args:
             before: The first message to keep, given like ``start`` in ``consume``. A transaction or
                 a Kafka batch is never split.
             dry_run: Report what would be removed, and change nothing.
-            force: Pass all subscriptions. Those that were behind raise ``OutOfRange`` until they
-                are reset, and a replica whose newest snapshot is behind loses its state.
+            force: Pass all holders. Subscriptions that were behind raise ``OutOfRange`` until
+                they are reset, and a replica whose newest snapshot is behind loses its state.
             count_for_s: Stop counting the removed messages after this time. Counting reads them, so
                 pass 0 for a quick trim if you do not need their number.
         Raises:
             InvalidRequest: ``before`` is invalid, the channel is a mirror, or you may not both
                 manage and read it.
             OutOfRange: ``before`` is beyond the end of the channel.
-            Conflict: A subscription that you may not see, or a new one, needs the messages.
+            Conflict: A holder that you may not see, or a new one, needs the messages.
             NotFound: The channel was deleted.
             Unavailable: No leader answered in time.
         """

@@ -13,7 +13,7 @@ from woodpecker.errors import Conflict, Corrupt, Fenced, NotFound, OutOfRange
 from woodpecker.streaming.client.connection.failures import ForeignPosition
 from woodpecker.streaming.client.read.bounds import start_at
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
-from woodpecker.streaming.core.tables.holds import PREFIX
+from woodpecker.streaming.core.removal import HolderKind, MessageHold, Removal, holder_of, limit_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import CursorState
 from woodpecker.streaming.requests.holds import ReplicaHold
@@ -33,10 +33,11 @@ class ChannelTrim:
             were still kept for a subscription.
         bytes: The size of their payloads.
         is_exact: False if counting ran out of time or met damage, so more may have been removed.
-        held_by: The subscription at which the trim stopped, if any. A replica appears here and in
-            ``behind`` as ``replica.NAME``.
-        behind: The subscriptions that a forced trim has passed. They get ``OutOfRange`` until they
-            are reset.
+        held_by: The subscription or queue at which the trim stopped, if any. Other holders appear
+            here and in ``behind`` as ``replica.NAME``, ``group NAME``, ``share group NAME`` and
+            ``backup in progress``.
+        behind: The holders that a forced trim has passed, with at most ten Kafka groups for each
+            partition. Subscriptions get ``OutOfRange`` until they are reset.
         dry_run: Whether this was a dry run.
     """
 
@@ -77,7 +78,8 @@ async def trim(
 async def _trim(
     standing: SubscriptionAdmin, start: Start, *, dry_run: bool, force: bool, count_for_s: float
 ) -> ChannelTrim:
-    listed = await standing.listed()
+    removal = Removal.FORCED_TRIM if force else Removal.TRIM
+    listed = await standing.listed(removal)
     cursors = listed.cursors
     found = await _trim_position(standing, start)
     # A trim does not split a transaction or a Kafka batch.
@@ -87,14 +89,17 @@ async def _trim(
         for cursor in cursors
         if cursor.done < position and await _has_left(standing, cursor, position)
     ]
-    lagging = {state.cursor: state.done for state in behind} | await _queues_behind(
-        standing, position
-    )
-    lagging |= await _holds_behind(standing, listed.holds, position)
-    held_by = None
-    if lagging and not force:
-        held_by = min(lagging, key=lagging.__getitem__)
-        position, behind, lagging = replace(lagging[held_by], index=0), [], {}
+    holds = [
+        *(MessageHold(HolderKind.SUBSCRIPTION, state.cursor, state.done) for state in behind),
+        *await _queue_holds(standing),
+        *await _replica_holds(standing, listed.holds, position),
+        *(holder_of(hold.label, hold.position) for hold in listed.others),
+    ]
+    limit, held_by = limit_of(removal, holds), None
+    lagging = [hold.label for hold in limit.needing((position.seq, 0))]
+    if limit.keeps((position.seq, 0), 0):
+        held_by = lagging[0]
+        position, behind, lagging = replace(limit.holds[0].position, index=0), [], []
     # A trim is the way to give up damaged messages [C576].
     gone = await standing.count(BEGINNING, position, ANYTHING, count_for_s, ends_at_damage=True)
     # An earlier trim may have left the start inside that batch, or beyond the holding subscription.
@@ -112,39 +117,34 @@ async def _trim(
         bytes=gone.bytes,
         is_exact=gone.is_exact,
         held_by=held_by,
-        behind=tuple(lagging),
+        behind=tuple(dict.fromkeys(lagging)),
         dry_run=dry_run,
     )
 
 
-async def _queues_behind(standing: SubscriptionAdmin, position: Position) -> dict[str, Position]:
-    """Return the positions of the shared subscriptions that hold a message below ``position``."""
-    return {
-        state.name: state.position
-        for state in await standing.shared()
-        if state.queue is not None
-        and state.queue.holds_retention
-        and state.position < position
-        and (
-            state.queue.waiting
-            or state.queue.running
-            or state.queue.delayed
-            or state.queue.rejected
+async def _queue_holds(standing: SubscriptionAdmin) -> list[MessageHold]:
+    """Return the holds of the queues and share groups that have unfinished messages."""
+    return [
+        MessageHold(
+            HolderKind.QUEUE if queue.holds_retention else HolderKind.SHARE_GROUP,
+            state.name,
+            state.position,
         )
-    }
+        for state in await standing.shared()
+        if (queue := state.queue) is not None
+        and (queue.waiting or queue.running or queue.delayed or queue.rejected)
+    ]
 
 
-async def _holds_behind(
+async def _replica_holds(
     standing: SubscriptionAdmin, holds: Sequence[ReplicaHold], position: Position
-) -> dict[str, Position]:
-    """Return the positions of the replicas that hold a message below ``position`` [C1140]."""
-    behind: dict[str, Position] = {}
-    for hold in holds:
-        if hold.position < position:
-            name, first = PREFIX + hold.replica, await _first_held(standing, hold.position)
-            if first < position:
-                behind[name] = min(first, behind.get(name, first))
-    return behind
+) -> list[MessageHold]:
+    """Return the holds below ``position``, each at the first message that it keeps [C1140]."""
+    return [
+        MessageHold(HolderKind.REPLICA, hold.replica, await _first_held(standing, hold.position))
+        for hold in holds
+        if hold.position < position
+    ]
 
 
 async def _first_held(standing: SubscriptionAdmin, position: Position) -> Position:

@@ -58,5 +58,12 @@ class Homes:
         self.count = 0 if self._stamps.problem else count
         return self.count
 
+    async def chosen(self) -> int:
+        """Return the number, or 0 if no group was ever stored. Unlike ``find``, it chooses none.
+
+        Raises: WoodpeckerError.
+        """
+        return self.count or ((await self._records.load(COUNTERS)).record or Counters()).homes
+
     def _forget(self) -> None:
         self.count = 0

@@ -3,21 +3,17 @@
 ``core/tables/holds.py`` has the rules. Every function may raise Refused or WoodpeckerError.
 """
 
-from functools import partial
-
 from woodpecker.log.rules.channel_snapshots import logs_in
 from woodpecker.log.rules.ids import check_name
-from woodpecker.streaming.core.archive.expiry import queued_from
 from woodpecker.streaming.core.read.start import channel_in, lacks_tombstone
 from woodpecker.streaming.core.refusals import CUT_OFF, FOREIGN, ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.removal import Removal, UnfinishedRemoval
 from woodpecker.streaming.core.tables.holds import ChangeHold
 from woodpecker.streaming.core.values import Position, Start, StartForm
 from woodpecker.streaming.core.write.admission import trim_refusal
-from woodpecker.streaming.node.holders import check_holds
+from woodpecker.streaming.node.holders import remove_unheld
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.starting import invalid
-from woodpecker.streaming.node.read.locating import offset_at, position_at
-from woodpecker.streaming.node.read.moving_starts import trim
 from woodpecker.streaming.node.read.starts import begin_of, channel_of, may_have_gap
 from woodpecker.streaming.node.subscriptions.requests import holds_in
 from woodpecker.streaming.requests import Done
@@ -72,32 +68,14 @@ async def set_hold(leader: PchannelLeader, request: SetHold) -> Done:
         )
     # Even a hold that stays where it is gets a record, which refuses the requests that are late.
     leader.write_record(record)
+    unfinished = leader.starts.unfinished.get(vcid)
+    if unfinished and unfinished.replica == request.replica and (at is None or not request.trim):
+        del leader.starts.unfinished[vcid]
     await leader.settled()
     if request.trim and at is not None:
-        await _trim_unheld(leader, vcid)
+        wanted = UnfinishedRemoval(Removal.REPLICA_TRIM, Position(*at), request.replica)
+        await remove_unheld(leader, vcid, wanted)
     return Done()
-
-
-async def _trim_unheld(leader: PchannelLeader, vcid: int) -> None:
-    """Remove the messages below the lowest hold, subscription and queue."""
-    await leader.subscriptions.load()
-    fold, end = leader.sequencer.fold, leader.subscriptions.lowest(vcid) or Position(0)
-    if end <= leader.starts.sequenced(vcid).position:
-        return
-    if end.index:
-        # It may lie behind the last message of its batch, which can then go too.
-        end = await position_at(leader, vcid, await offset_at(leader, vcid, end))
-    if (offset := queued_from(fold, vcid)) < leader.sequencer.acked_offset(vcid):
-        offset = max(offset, leader.starts.sequenced(vcid).offset)
-        end = min(end, await position_at(leader, vcid, offset))
-    if end.seq <= channel_in(fold, vcid).trim_before:
-        return
-    try:
-        await trim(leader, vcid, end.seq, partial(check_holds, leader, vcid))
-    except Refused as error:
-        # Somebody has begun to need these messages meanwhile.
-        if error.refusal.kind is not ErrorCode.CONDITION:
-            raise
 
 
 async def check_positions(leader: PchannelLeader, request: CheckPositions) -> PositionVerdicts:

@@ -43,6 +43,8 @@ from woodpecker.streaming.node.forwarding.children import Children, Hello, MapFo
 from woodpecker.streaming.node.forwarding.outcomes import find_outcome
 from woodpecker.streaming.node.forwarding.producers import ForwardingProduce
 from woodpecker.streaming.node.forwarding.readers import ForwardingConsume, ForwardingWork
+from woodpecker.streaming.node.group_offsets import GroupHolds, list_slowest_groups
+from woodpecker.streaming.node.holders import list_cursors_and_holds
 from woodpecker.streaming.node.holds import (
     check_positions,
     list_holds,
@@ -73,7 +75,6 @@ from woodpecker.streaming.node.statuses import Statuses
 from woodpecker.streaming.node.subscriptions.requests import (
     commit_cursor,
     delete_cursor,
-    list_cursors,
     open_cursor,
 )
 from woodpecker.streaming.node.told_clock import ToldClock
@@ -93,7 +94,7 @@ from woodpecker.streaming.reachability import LinkProbe
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, RestoreShareGroup
 from woodpecker.streaming.requests.base import members_only
-from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
+from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
 from woodpecker.streaming.requests.holds import CheckPositions, ListHolds, SetHold
 from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroups, PartitionRequest
 from woodpecker.streaming.requests.parts import GetPart, PutPart
@@ -110,7 +111,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     work_frames.OpenShared: open_shared,
     requests.OpenCursor: open_cursor,
     requests.CommitCursor: commit_cursor,
-    requests.ListCursors: list_cursors,
+    requests.ListCursors: list_cursors_and_holds,
     requests.DeleteCursor: delete_cursor,
     requests.GetCommitted: committed,
     requests.Roll: roll,
@@ -119,6 +120,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     SetHold: set_hold,
     ConfigureShareGroup: configure_share_group,
     ListEnds: list_ends,
+    ListSlowestGroups: list_slowest_groups,
     MeasureBacklog: measure_backlog,
     PauseLog: pause_log,
     RestoreGroup: restore_group,
@@ -131,7 +133,7 @@ class StreamingNode:
 
     It implements ``HandlerServer`` and ``ManagerServer``, and its ``relay`` is an
     ``AssignmentServer``. Serve it at ``address`` before calling ``register``. Use it from one event
-    loop.
+    loop. ``lost`` is set when the node has lost its record for good.
 
     Args:
         client: an open client of the store that holds the logs. The caller closes it.
@@ -172,8 +174,7 @@ class StreamingNode:
         self.node, self.address, self.zone = node, address, zone
         self._host, self._claim, self._forgetting = host, claim, Scope(runtime)
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
-        self.catalog = NodeCatalog(records, runtime, self.relay)
-        self.lost = asyncio.Event()  # set when the node has lost its record for good
+        self.catalog, self.lost = NodeCatalog(records, runtime, self.relay), asyncio.Event()
         self.stamps = stamps or Stamps(records, client.environment.adapters.objects(""), runtime)
         self.transactions = NodeTransactions(runtime, records, self.stamps, dialer, self.leader_of)
         self._dead_letters = DeadLetters(runtime, outlet)
@@ -200,6 +201,7 @@ class StreamingNode:
             scheduler=self.scheduler,
             disks=NodeDisks(client.environment.disks, runtime, settings),
             keys=KeyMemory(part_bytes(settings.budget_bytes, Purpose.RECENT_KEYS)),
+            groups_in=GroupHolds(self.catalog, records, self.stamps, dialer, self.leader_of).of,
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[object, Callable[[], None]] = {}

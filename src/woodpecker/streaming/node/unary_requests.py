@@ -21,6 +21,7 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.groups.share import SetShareSettings, ShareGroup, room_problem
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.removal import Removal
 from woodpecker.streaming.core.tables.producers import TxnOutcome
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.admission import Refuse
@@ -172,7 +173,8 @@ async def append_control(
         position = judged.position
         await leader.settled()
     elif isinstance(judged.body, Trim):
-        check = partial(check_holds, leader, request.vcid, force=request.force)
+        removal = Removal.FORCED_TRIM if request.force else Removal.TRIM
+        check = partial(check_holds, leader, request.vcid, removal)
         await trim(leader, request.vcid, judged.body.before, check)
         return requests.ControlWritten(position=leader.position)
     else:

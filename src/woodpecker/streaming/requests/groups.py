@@ -58,6 +58,24 @@ class ListEnds(Request[PartitionEnds]):
     after: int = 0
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupOffsets:
+    """Where groups continue in partitions, as columns of equal length."""
+
+    groups: Sequence[str] = ()
+    vcids: Sequence[int] = ()
+    offsets: Sequence[int] = ()
+
+
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListSlowestGroups(Request[GroupOffsets]):
+    """Lists the few slowest of a log's groups in each of ``vcids``, the partitions of one channel."""
+
+    pchannel: str
+    vcids: Sequence[int] = ()
+
+
 # --- Transactions ---
 # Each request goes to the leader of ``pchannel``. It can be refused with MOVED, LATER or UNAVAILABLE.
 

@@ -33,6 +33,14 @@ class ReplicaHold:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class OtherHold:
+    """A group or a backup that needs the messages from ``position`` on, by its label."""
+
+    label: str
+    position: Position
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class HoldList:
     """The holds in a partition. ``seen`` permits a change that is decided after this reply."""
 

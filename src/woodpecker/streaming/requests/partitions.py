@@ -8,7 +8,7 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.values import ANYTHING, GrowthCut, Position, Start, Where
 from woodpecker.streaming.requests.base import Callers, Done, Request, Service, declare
-from woodpecker.streaming.requests.holds import ReplicaHold
+from woodpecker.streaming.requests.holds import OtherHold, ReplicaHold
 
 MOST_READ_POINTS = 256  # of one request
 RECENT_S = 60
@@ -156,10 +156,15 @@ class CursorState:
 @declare(Service.HANDLER, needs=Action.READ)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListCursors(Request["CursorList"]):
-    """-> CursorList. Of one vchannel, or (vcid 0) of the whole pchannel."""
+    """-> CursorList. Of one vchannel, or (vcid 0) of the whole pchannel.
+
+    Attributes:
+        removal: "a trim" or "a forced trim" also asks for the other holds that it must heed.
+    """
 
     pchannel: str
     vcid: int = 0
+    removal: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,6 +174,7 @@ class CursorList:
     cursors: Sequence[CursorState]
     holds: Sequence[ReplicaHold] = ()
     has_had_holds: bool = False  # now or earlier, so other partitions may have some too
+    others: Sequence[OtherHold] = ()
 
 
 @declare(

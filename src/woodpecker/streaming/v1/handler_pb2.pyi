@@ -686,22 +686,34 @@ class CursorState(_message.Message):
     def __init__(self, cursor: _Optional[str] = ..., vcid: _Optional[int] = ..., generation: _Optional[int] = ..., holder: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., ranges: _Optional[_Iterable[_Union[PositionRange, _Mapping]]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ...) -> None: ...
 
 class ListCursorsRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid")
+    __slots__ = ("pchannel", "vcid", "removal")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
+    REMOVAL_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
+    removal: str
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., removal: _Optional[str] = ...) -> None: ...
+
+class OtherHold(_message.Message):
+    __slots__ = ("label", "position")
+    LABEL_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    label: str
+    position: _values_pb2.Position
+    def __init__(self, label: _Optional[str] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
 
 class CursorList(_message.Message):
-    __slots__ = ("cursors", "holds", "has_had_holds")
+    __slots__ = ("cursors", "holds", "has_had_holds", "others")
     CURSORS_FIELD_NUMBER: _ClassVar[int]
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     HAS_HAD_HOLDS_FIELD_NUMBER: _ClassVar[int]
+    OTHERS_FIELD_NUMBER: _ClassVar[int]
     cursors: _containers.RepeatedCompositeFieldContainer[CursorState]
     holds: _containers.RepeatedCompositeFieldContainer[_values_pb2.ReplicaHold]
     has_had_holds: bool
-    def __init__(self, cursors: _Optional[_Iterable[_Union[CursorState, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[_values_pb2.ReplicaHold, _Mapping]]] = ..., has_had_holds: bool = ...) -> None: ...
+    others: _containers.RepeatedCompositeFieldContainer[OtherHold]
+    def __init__(self, cursors: _Optional[_Iterable[_Union[CursorState, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[_values_pb2.ReplicaHold, _Mapping]]] = ..., has_had_holds: bool = ..., others: _Optional[_Iterable[_Union[OtherHold, _Mapping]]] = ...) -> None: ...
 
 class DeleteCursorRequest(_message.Message):
     __slots__ = ("pchannel", "vcid", "cursor")

@@ -259,16 +259,18 @@ class DiskStatus(_message.Message):
     def __init__(self, directory: _Optional[str] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., retained_bytes: _Optional[int] = ..., copying_bytes: _Optional[int] = ..., deleting_bytes: _Optional[int] = ..., limit_bytes: _Optional[int] = ...) -> None: ...
 
 class RetentionHolder(_message.Message):
-    __slots__ = ("channel", "subscription", "size_bytes", "replica")
+    __slots__ = ("channel", "subscription", "size_bytes", "replica", "removal")
     CHANNEL_FIELD_NUMBER: _ClassVar[int]
     SUBSCRIPTION_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
+    REMOVAL_FIELD_NUMBER: _ClassVar[int]
     channel: str
     subscription: str
     size_bytes: int
     replica: str
-    def __init__(self, channel: _Optional[str] = ..., subscription: _Optional[str] = ..., size_bytes: _Optional[int] = ..., replica: _Optional[str] = ...) -> None: ...
+    removal: str
+    def __init__(self, channel: _Optional[str] = ..., subscription: _Optional[str] = ..., size_bytes: _Optional[int] = ..., replica: _Optional[str] = ..., removal: _Optional[str] = ...) -> None: ...
 
 class PchannelStatus(_message.Message):
     __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision", "slowed_channels", "slowed_count", "slowed_bytes_s", "slowed_by_disk", "disk", "holders", "unadopted", "with_dead_letters")
@@ -607,6 +609,24 @@ class RestoreShareGroupRequest(_message.Message):
     applied: _containers.RepeatedCompositeFieldContainer[ShareSetting]
     settings: _containers.RepeatedCompositeFieldContainer[ShareSetting]
     def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., topic: _Optional[str] = ..., first_vcid: _Optional[int] = ..., partitions: _Optional[int] = ..., applied: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., settings: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ...) -> None: ...
+
+class ListSlowestGroupsRequest(_message.Message):
+    __slots__ = ("pchannel", "vcids")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class GroupOffsets(_message.Message):
+    __slots__ = ("groups", "vcids", "offsets")
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedScalarFieldContainer[str]
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    offsets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, groups: _Optional[_Iterable[str]] = ..., vcids: _Optional[_Iterable[int]] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListHoldsRequest(_message.Message):
     __slots__ = ("pchannel", "vcid")

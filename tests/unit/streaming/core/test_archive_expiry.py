@@ -4,10 +4,11 @@ import pytest
 from tests.unit.streaming.core.archive_kit import MB, SECOND_US, a_fold, change_slice, trim
 
 from woodpecker.streaming.core.archive import expiry, purging
-from woodpecker.streaming.core.archive.expiry import NOT_HELD, Expiry
+from woodpecker.streaming.core.archive.expiry import Expiry
 from woodpecker.streaming.core.archive.records import Policy
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
 from woodpecker.streaming.core.queues.records import QueueRow, QueueSettings
+from woodpecker.streaming.core.removal import Limit
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.settings import DEFAULTS
@@ -59,26 +60,9 @@ def test_only_a_new_hold_on_a_removed_message_stops_a_record(record, earlier, no
     assert Expiry(**now).stops(record, Expiry(**earlier)) is stops
 
 
-def test_the_slowest_holding_queue_of_a_channel_holds_it():
-    fold = a_fold([10], channels=2)
-    for key, first, holds in [((0, "a"), 70, True), ((0, "b"), 40, True), ((0, "c"), 5, False)]:
-        fold.queues.put(
-            key, QueueRow(settings=QueueSettings(holds=holds), generation=1, first=first)
-        )
-
-    def held(vcid, **more):
-        aged = Expiry(tick=8, seq=9)
-        return expiry.with_holds(fold, vcid, aged, subscribed=None, **more)
-
-    assert held(0) == held(0, dead=41) == Expiry(tick=8, seq=9, held_offset=40)
-    assert held(0, dead=39).held_offset == 39
-    assert held(1).held_offset == NOT_HELD
-
-
-def test_a_subscription_holds_its_batch_from_its_index_on():
-    fold = a_fold([10])
-    held = expiry.with_holds(fold, 0, Expiry(), subscribed=Position(12, 2))
-    assert held == Expiry(held_seq=12, held_index=2)
+def test_holders_bound_an_expiry_by_position_and_by_offset():
+    held = expiry.with_holds(Expiry(tick=8, seq=9), Limit((12, 2), 40))
+    assert held == Expiry(tick=8, seq=9, held_seq=12, held_index=2, held_offset=40)
 
 
 @pytest.mark.parametrize(

@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from tests.unit.streaming.core.archive_kit import SECOND_US, slices_of
 
 from woodpecker.streaming.core.archive import compaction, key_map
-from woodpecker.streaming.core.archive.compaction import Due, TombstoneHold, what_is_due
+from woodpecker.streaming.core.archive.compaction import Due, what_is_due
 from woodpecker.streaming.core.archive.key_map import KeyMap
 from woodpecker.streaming.core.archive.marks import Marks
 from woodpecker.streaming.core.archive.records import Policy
 from woodpecker.streaming.core.archive.rules import MOST_SLICES
+from woodpecker.streaming.core.removal import Limit
 from woodpecker.streaming.core.tables.archive import Archive
 
 # They end at the seconds 2, 3, 4 and 5.
@@ -64,13 +65,13 @@ def test_the_last_dirty_message_of_a_tiny_slice_is_compacted_too():
 @pytest.mark.parametrize(
     ("retention_ms", "hold", "numbers"),
     [
-        (4001, TombstoneHold(), []),
-        (4000, TombstoneHold(), [1]),
-        (3000, TombstoneHold(), [1, 3]),
-        (0, TombstoneHold((29, 3)), [1]),
-        (0, TombstoneHold((29, 2)), []),
-        (0, TombstoneHold(offset=199), []),
-        (0, TombstoneHold(offset=200), [1]),
+        (4001, Limit(), []),
+        (4000, Limit(), [1]),
+        (3000, Limit(), [1, 3]),
+        (0, Limit((29, 3)), [1]),
+        (0, Limit((29, 2)), []),
+        (0, Limit(offset=199), []),
+        (0, Limit(offset=200), [1]),
     ],
 )
 def test_tombstones_stay_for_their_retention_and_for_subscriptions(retention_ms, hold, numbers):

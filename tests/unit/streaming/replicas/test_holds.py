@@ -115,7 +115,7 @@ async def test_a_hold_keeps_tombstones_and_a_state_without_one_lacks_them():
             await hold(db, [held])
             deleted = await producer.delete(b"7")
             assert await after_compaction() is Fit.CONTINUES
-            await hold(db, [deleted.after()])
+            await hold(db, [(await producer.send(b"new", key=b"9")).after()])
             assert await after_compaction() is Fit.LACKS_TOMBSTONE
             assert await fit_of(db.rows, held) is Fit.CONTINUES
             assert await fit_of(db.rows, held, tombstones_end=deleted.after()) is Fit.CONTINUES

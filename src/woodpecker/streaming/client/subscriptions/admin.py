@@ -169,9 +169,9 @@ class SubscriptionAdmin:
         """Return the cursor records of all subscriptions, sorted by name."""
         return (await self.listed()).cursors
 
-    async def listed(self) -> CursorList:
-        """Return those records, and the holds of the replicas."""
-        request = ListCursors(pchannel=self._info.pchannel, vcid=self._info.vcid)
+    async def listed(self, removal: str = "") -> CursorList:
+        """Return those records, the holds of the replicas, and the others that a removal heeds."""
+        request = ListCursors(pchannel=self._info.pchannel, vcid=self._info.vcid, removal=removal)
         return await ask_owner(self._env, self._info.pchannel, request, self._what)
 
     async def lag(self, name: str, count_for_s: float) -> Lag:

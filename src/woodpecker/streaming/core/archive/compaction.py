@@ -8,21 +8,25 @@ the dirty part to its newest offset. It then rewrites the slices, and moves that
 - [C63] A tombstone is removed only by a later compaction than the one that removed the older values
   of its key, and ``delete.retention.ms`` after it. A batch that cannot be unpacked is kept, and so
   are all later tombstones, because it may hold a value that they delete.
-- [C327] A tombstone stays until every subscription and queue has passed it. Sinks and replicas have
+- [C327] A tombstone stays until every subscription, queue and replica has passed it. Sinks have
   subscriptions. The record that removes tombstones says where the last of them ended.
+- [C1422] No key is mapped from a replica's hold on, so the channel stays dirty there.
 - The archive's last message stays even if it is a tombstone. Some Kafka clients read until
   they have seen the offset below the high watermark, because Kafka never compacts its last segment.
 - A large slice is rewritten in *pieces*, which are slices of the usual size. One record
   replaces it with all of them, after the last has been written.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator
+from operator import attrgetter
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.archive.expiry import NOT_HELD, cut_after
+from woodpecker.streaming.core.archive.expiry import cut_after
 from woodpecker.streaming.core.archive.key_map import keys_within, map_bytes
 from woodpecker.streaming.core.archive.records import Policy, Slice
 from woodpecker.streaming.core.archive.rules import MOST_SLICES
+from woodpecker.streaming.core.removal import NO_LIMIT, NOT_HELD, Limit
 from woodpecker.streaming.core.tables.archive import Archive
 
 NEVER = 0  # the time on a slice that holds no tombstone which could be removed
@@ -30,26 +34,7 @@ MARKS_A_KEY = 4
 FEWEST_KEYS = 10_000  # however small the budget is, or compaction would hardly advance
 # Nothing is recorded during the first pass, so a long backlog is divided among several compactions.
 MAPPED_BYTES = 4 << 30
-
-
-@dataclass(frozen=True, slots=True)
-class TombstoneHold:
-    """Says which tombstones of a channel its subscriptions and queues still need [C327].
-
-    Attributes:
-        position: the seq and index from which the slowest subscription has yet to acknowledge.
-        offset: the offset from which the slowest queue has yet to finish, or that of a cut [C964].
-    """
-
-    position: tuple[int, int] = (NOT_HELD, 0)
-    offset: int = NOT_HELD
-
-    def keeps(self, end: tuple[int, int], end_offset: int) -> bool:
-        """Whether the tombstones stay among messages that end at this position and offset."""
-        return self.position < end or self.offset < end_offset
-
-
-NO_HOLD = TombstoneHold()
+_FIRST_OFFSET = attrgetter("first_offset")
 
 
 def is_superseded(offset: int, newest: int) -> bool:
@@ -112,45 +97,58 @@ class Due:
     Attributes:
         dirty: the slices whose keys are mapped. If there are none, only tombstones are removed.
         to_read: the slices from which messages may be removed.
+        end_offset: the keys from this offset on are not mapped.
     """
 
     dirty: tuple[Slice, ...]
     to_read: tuple[Slice, ...]
+    end_offset: int = NOT_HELD
 
 
 def what_is_due(
-    archive: Archive, policy: Policy, now_us: int, hold: TombstoneHold = NO_HOLD
+    archive: Archive,
+    policy: Policy,
+    now_us: int,
+    tombstones: Limit = NO_LIMIT,
+    end_offset: int = NOT_HELD,
 ) -> Due | None:
-    """Decide by the clock whether a channel is compacted now."""
+    """Decide by the clock whether a channel is compacted now.
+
+    Args:
+        tombstones: how far tombstones may be removed.
+        end_offset: the older values from this offset on must stay [C1422].
+    """
     if not policy.compact:
         return None
     first = archive.at_offset(archive.clean_offset)
     end = len(archive.slices)
     if policy.min_compaction_lag_ms:
         end = max(first, archive.at_tick(now_us - policy.min_compaction_lag_ms * 1000 + 1))
+    end = min(end, max(first, bisect_left(archive.slices, end_offset, key=_FIRST_OFFSET)))
     dirty, older = archive.slices[first:end], archive.slices[:end]
-    dirty_bytes = sum(_dirty_bytes(slice_, archive.clean_offset) for slice_ in dirty)
+    dirty_bytes = sum(_dirty_bytes(slice_, archive.clean_offset, end_offset) for slice_ in dirty)
+    held_bytes = sum(_dirty_bytes(slice_, end_offset, NOT_HELD) for slice_ in dirty[-1:])
     if dirty and is_due(
-        clean_bytes=sum(slice_.size_bytes for slice_ in older) - dirty_bytes,
+        clean_bytes=sum(slice_.size_bytes for slice_ in older) - dirty_bytes - held_bytes,
         dirty_bytes=dirty_bytes,
         dirty_age_ms=(now_us - dirty[0].first_tick) // 1000,
         dirty_ratio=policy.min_dirty_ratio,
         max_lag_ms=policy.max_compaction_lag_ms,
     ):
-        return Due(dirty, older)
+        return Due(dirty, older, end_offset)
     expired = tuple(
-        slice_ for slice_ in archive.slices if has_expired(slice_, policy, now_us, hold)
+        slice_ for slice_ in archive.slices if has_expired(slice_, policy, now_us, tombstones)
     )
     return Due((), expired) if expired else None
 
 
-def has_expired(of: Slice, policy: Policy, now_us: int, hold: TombstoneHold) -> bool:
-    """Whether neither the policy nor a subscription needs the clean tombstones of a slice any longer."""
+def has_expired(of: Slice, policy: Policy, now_us: int, limit: Limit) -> bool:
+    """Whether neither the policy nor a holder needs the clean tombstones of a slice any longer."""
     return tombstones_expired(
         of.tombstones_us // 1000,
         now_ms=now_us // 1000,
         delete_retention_ms=policy.delete_retention_ms,
-    ) and not hold.keeps(cut_after(of).removed_end, of.end_offset)
+    ) and not limit.keeps(cut_after(of).removed_end, of.end_offset)
 
 
 def to_map(due: Due) -> Iterator[Slice]:
@@ -192,7 +190,7 @@ def piece_weight(of: Slice, slice_bytes: int) -> int:
     return weight // min(pieces, MOST_SLICES) + 1
 
 
-def _dirty_bytes(of: Slice, clean_offset: int) -> int:
-    """A slice is partly clean if the key map filled up in the middle of it."""
-    dirty = of.end_offset - max(of.first_offset, clean_offset)
+def _dirty_bytes(of: Slice, clean_offset: int, end_offset: int) -> int:
+    """A slice is partly clean if the key map filled up in the middle of it, or a hold was there."""
+    dirty = max(0, min(of.end_offset, end_offset) - max(of.first_offset, clean_offset))
     return -(-of.size_bytes * dirty // (of.end_offset - of.first_offset))

@@ -1,7 +1,7 @@
 """Which messages of a channel have expired by age or size, and how much a channel stores.
 
-[C123] Retention never moves a start past a message that a subscription, a queue or an open
-transaction holds. No hold ends by itself. Only committed messages count towards a size limit.
+[C123] Retention never moves a start past a message that an open transaction holds, or past
+the limit of ``core/removal.py``. Only committed messages count towards a size limit.
 """
 
 from bisect import bisect_left
@@ -12,9 +12,9 @@ from woodpecker.streaming.core.archive.kept import left, size_of
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.removal import NOT_HELD, Limit
 from woodpecker.streaming.core.values import Position
 
-NOT_HELD = 1 << 62
 SLACK_MAX_US = 10_000_000
 LARGE_SLICE_BYTES = 16 << 20
 GRACE_MAX_S = 60
@@ -65,25 +65,10 @@ def queued_from(fold: Fold, vcid: int) -> int:
     return min((row.first for row in rows if row.settings.holds), default=NOT_HELD)
 
 
-def with_holds(
-    fold: Fold,
-    vcid: int,
-    expiry: Expiry,
-    *,
-    subscribed: Position | None,
-    dead: int = NOT_HELD,
-) -> Expiry:
-    """Add the holds of a channel's lowest subscription [C22] and of its queues [C90].
-
-    ``dead`` is the offset from which a backup may need the originals of dead letters [C133].
-    """
-    subscribed = subscribed or Position(NOT_HELD)
-    return structs.replace(
-        expiry,
-        held_seq=subscribed.seq,
-        held_index=subscribed.index,
-        held_offset=min(dead, queued_from(fold, vcid)),
-    )
+def with_holds(expiry: Expiry, limit: Limit) -> Expiry:
+    """Return ``expiry`` with the bounds that a channel's holders set [C22, C90]."""
+    seq, index = limit.position
+    return structs.replace(expiry, held_seq=seq, held_index=index, held_offset=limit.offset)
 
 
 def may_expire(fold: Fold, vcid: int, expiry: Expiry) -> bool:

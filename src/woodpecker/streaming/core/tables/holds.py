@@ -20,8 +20,6 @@ from woodpecker.streaming.core.values import Position
 
 Holder = tuple[str, bool]  # a replica's name, and whether it follows the whole channel
 
-PREFIX = "replica."  # where replicas are reported together with subscriptions
-
 
 class ChangeHold(Struct, frozen=True, kw_only=True):
     """Puts a hold at a seq and an index, or deletes it if ``at`` is None.

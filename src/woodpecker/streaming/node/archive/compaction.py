@@ -3,6 +3,8 @@
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, closing
 
+from msgspec import structs
+
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.log.rules.staleness import StaleMetadata
@@ -10,7 +12,6 @@ from woodpecker.streaming.codec.slices import PLAIN, Entry, SliceWriter, decode_
 from woodpecker.streaming.core.archive.compaction import (
     MARKS_A_KEY,
     Due,
-    TombstoneHold,
     has_expired,
     is_superseded,
     may_drop_tombstone,
@@ -18,16 +19,16 @@ from woodpecker.streaming.core.archive.compaction import (
     to_map,
     weight_of,
 )
-from woodpecker.streaming.core.archive.expiry import NOT_HELD, queued_from
 from woodpecker.streaming.core.archive.key_map import KeyMap
 from woodpecker.streaming.core.archive.marks import Marks
 from woodpecker.streaming.core.archive.merging import slice_bytes_of
 from woodpecker.streaming.core.archive.records import Policy, Slice
 from woodpecker.streaming.core.channels.growth import tombstones_kept_from
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.removal import NOT_HELD, Limit, Removal
 from woodpecker.streaming.node.archive.keyed_entries import KafkaEntry, NativeEntry, open_entry
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.message_holds import limit_for
 
 RECORDS_A_TURN = 75  # less than a millisecond
 ENTRY_RECORDS = 4  # opening an entry costs about as much as this many records
@@ -62,12 +63,11 @@ class Cleaned:
     tombstones_end: tuple[int, int] = (0, 0)
 
 
-def hold_of(leader: PchannelLeader, vcid: int) -> TombstoneHold:
-    """Return what a channel's subscriptions and queues need now. The former must be loaded."""
-    lowest = leader.subscriptions.lowest(vcid) or Position(NOT_HELD)
-    fold = leader.sequencer.fold
-    offset = tombstones_kept_from(fold.growths.of(vcid), queued_from(fold, vcid))
-    return TombstoneHold((lowest.seq, lowest.index), offset)
+def tombstone_limit(leader: PchannelLeader, vcid: int) -> Limit:
+    """Return how far a channel's tombstones may be removed now. The holds must be loaded."""
+    limit = limit_for(leader, vcid, Removal.TOMBSTONES)
+    cuts = leader.sequencer.fold.growths.of(vcid)
+    return structs.replace(limit, offset=tombstones_kept_from(cuts, limit.offset))
 
 
 class CompactionPass:
@@ -99,6 +99,7 @@ class CompactionPass:
         # No tombstone from this offset on may go. The second pass finds it exactly.
         self._unreadable_offset = next(unreadable, 1 << 63)
         self._last_offset = archive.slices[-1].end_offset - 1 if archive.slices else -1
+        self._end_offset = NOT_HELD
         self._work = 0
 
     async def run(self, due: Due, most_keys: int) -> AsyncGenerator[Cleaned]:
@@ -106,6 +107,7 @@ class CompactionPass:
 
         Raises: Damaged, Unavailable; InvalidRequest: a library is missing.
         """
+        self._end_offset = due.end_offset
         most_keys = min(most_keys, sum(slice_.messages for slice_ in due.dirty))
         first = max(self._clean_before, due.dirty[0].first_offset if due.dirty else 0)
         with (
@@ -129,14 +131,14 @@ class CompactionPass:
     # --- the first pass ---
 
     async def _map_slice(self, of: Slice, keys: KeyMap, marks: Marks) -> bool:
-        """Put the dirty keys of a slice into the map. Return False if the map is full."""
+        """Put the dirty keys of a slice into the map. Return False at a hold, or if it is full."""
         async with aclosing(self._entries(of)) as blocks:
             async for entries in blocks:
                 for entry in entries:
                     is_dirty = entry.end_offset > self._clean_before
                     if is_dirty and not await self._map_entry(entry, keys, marks):
                         return False
-        self.clean_offset = of.end_offset
+        self.clean_offset = max(self._clean_before, min(of.end_offset, self._end_offset))
         return True
 
     async def _map_entry(self, entry: Entry, keys: KeyMap, marks: Marks) -> bool:
@@ -146,6 +148,9 @@ class CompactionPass:
                     offset = entry.offset + record.offset_delta
                     if offset < self._clean_before:
                         continue
+                    if offset >= self._end_offset:
+                        self.clean_offset = max(self._clean_before, self._end_offset)
+                        return False
                     older = -1 if record.key is None else keys.put(record.key, offset)
                     if older is None:
                         self.clean_offset = offset
@@ -163,8 +168,8 @@ class CompactionPass:
         leader, vcid = self._leader, self._vcid
         cleaned, writer, weight = Cleaned(of), leader.archive.new_slice(vcid), 0
         full_weight = piece_weight(of, slice_bytes_of(leader.sequencer.fold, vcid, leader.settings))
-        hold = hold_of(leader, vcid)
-        is_expired = has_expired(of, self._policy, leader.sequencer.age_clock_us, hold)
+        limit = tombstone_limit(leader, vcid)
+        is_expired = has_expired(of, self._policy, leader.sequencer.age_clock_us, limit)
         async with aclosing(self._entries(of)) as blocks:
             async for entries in blocks:
                 for entry in entries:

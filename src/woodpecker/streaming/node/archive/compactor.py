@@ -7,7 +7,9 @@ from dataclasses import field
 from msgspec import structs
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.errors import Corrupt
 from woodpecker.log.rules.disk_space import TIGHT_DIRTY_RATIO
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.core.archive.compaction import (
     NEVER,
     Due,
@@ -15,13 +17,23 @@ from woodpecker.streaming.core.archive.compaction import (
     tables_bytes,
     what_is_due,
 )
+from woodpecker.streaming.core.archive.expiry import cut_after
 from woodpecker.streaming.core.archive.records import Policy, Replacement, Slice
 from woodpecker.streaming.core.archive.rules import MOST_SLICES
 from woodpecker.streaming.core.memory import Purpose, part_bytes
-from woodpecker.streaming.node.archive.compaction import Cleaned, CompactionPass, Damaged, hold_of
+from woodpecker.streaming.core.removal import Removal
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.archive.compaction import (
+    Cleaned,
+    CompactionPass,
+    Damaged,
+    tombstone_limit,
+)
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.store import NewObject, in_portions
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.locating import offset_at
+from woodpecker.streaming.node.read.message_holds import limit_for, load_holds
 
 CHANNELS_A_TURN = 50
 
@@ -31,6 +43,7 @@ class _Job:
     vcid: int
     policy: Policy
     due: Due
+    held_from: tuple[int, int]  # the position from which older values were held when it was made
 
     @property
     def size_bytes(self) -> int:
@@ -43,6 +56,9 @@ class Compactor:
     def __init__(self, leader: PchannelLeader, pace: ArchivePace) -> None:
         self._leader = leader
         self._pace = pace
+        self._held: dict[
+            int, tuple[tuple[int, int], int]
+        ] = {}  # a position and its offset, by vcid
 
     async def run(self) -> None:
         """Compact whatever is due. Raises: WoodpeckerError: try again later."""
@@ -87,25 +103,48 @@ class Compactor:
 
     async def _jobs(self) -> list[_Job]:
         sequencer, jobs = self._leader.sequencer, []
+        self._held = {
+            vcid: at for vcid, at in self._held.items() if vcid in sequencer.fold.policies
+        }
         self._pace.start()
         for number, (vcid, policy) in enumerate(list(sequencer.fold.policies.items()), 1):
-            due = await self._due(vcid, policy)
-            if due is not None and not self._leader.archive.damaged.any_of(due.to_read):
-                jobs.append(_Job(vcid, policy, due))
+            job = await self._job(vcid, policy)
+            if job is not None and not self._leader.archive.damaged.any_of(job.due.to_read):
+                jobs.append(job)
             if number % CHANNELS_A_TURN == 0:
                 await self._pace.rest()
         return sorted(jobs, key=lambda job: job.size_bytes)
 
-    async def _due(self, vcid: int, policy: Policy) -> Due | None:
-        leader = self._leader
+    async def _job(self, vcid: int, policy: Policy) -> _Job | None:
+        leader, pressed = self._leader, policy
         archives, now_us = leader.sequencer.fold.archives, leader.sequencer.age_clock_us
         if leader.disk.room.is_tight and policy.min_dirty_ratio > TIGHT_DIRTY_RATIO:
-            policy = structs.replace(policy, min_dirty_ratio=TIGHT_DIRTY_RATIO)
-        # Loading the subscriptions may cost a request, which an idle channel must not cause.
-        if what_is_due(archives.of(vcid), policy, now_us) is None:
+            pressed = structs.replace(policy, min_dirty_ratio=TIGHT_DIRTY_RATIO)
+        # Loading the holds may cost a request, which an idle channel must not cause.
+        if what_is_due(archives.of(vcid), pressed, now_us) is None:
             return None
-        await leader.subscriptions.load()
-        return what_is_due(archives.of(vcid), policy, now_us, hold_of(leader, vcid))
+        await load_holds(leader, vcid)
+        limit = limit_for(leader, vcid, Removal.OLD_VALUES)
+        end_offset = min(limit.offset, await self._offset_at(vcid, limit.position))
+        tombstones = tombstone_limit(leader, vcid)
+        due = what_is_due(archives.of(vcid), pressed, now_us, tombstones, end_offset)
+        return due and _Job(vcid, policy, due, limit.position)
+
+    async def _offset_at(self, vcid: int, position: tuple[int, int]) -> int:
+        """Return the offset of a hold's position, but at most the end of the archive."""
+        archive = self._leader.sequencer.fold.archives.of(vcid)
+        if (number := archive.at_seq(position[0])) == len(archive.slices):
+            return archive.end_offset
+        known = self._held.get(vcid)
+        if known is None or known[0] != position:
+            try:
+                offset = await offset_at(self._leader, vcid, Position(*position))
+            except StaleMetadata:
+                raise
+            except Corrupt:
+                offset = archive.slices[number].first_offset
+            known = self._held[vcid] = position, offset
+        return known[1]
 
     async def _compact(
         self, job: _Job, keys: int, loaded: Mapping[tuple[int, int], memoryview], output: _Output
@@ -136,7 +175,7 @@ class _Pending:
         tombstones_ends: for each old slice, where the last tombstone that it loses ends.
     """
 
-    policy: Policy
+    job: _Job
     clean_offset: int = 0
     slices: dict[tuple[int, int], list[tuple[Slice, bool]]] = field(default_factory=dict)
     pieces: list[tuple[Slice, bool]] = field(default_factory=list)
@@ -173,7 +212,7 @@ class _Output(ExitStack):
     def add(self, job: _Job, cleaned: Cleaned, clean_offset: int) -> None:
         """Take the result for the channel's next slice or piece."""
         old, writer = cleaned.old, cleaned.writer
-        pending = self._pending.setdefault(job.vcid, _Pending(job.policy))
+        pending = self._pending.setdefault(job.vcid, _Pending(job))
         made = old if writer is None else self._new.add(writer) if writer.size_bytes else None
         if made is not None:
             tombstones_us = old.tombstones_us if cleaned.has_old_tombstones else NEVER
@@ -205,13 +244,20 @@ class _Output(ExitStack):
         await store.write(self._new, self._pace)
         # Only listed slices are named, so the policy alone decides, and it admits either all of a
         # channel's replacements or none [C62].
-        changes = [replacement for vcid in pending for replacement in self._replacements(vcid)]
-        policies = {vcid: waiting.policy for vcid, waiting in pending.items()}
+        held = {vcid for vcid, waiting in pending.items() if self._passes_new_hold(waiting.job)}
+        changes = [one for vcid in pending if vcid not in held for one in self._replacements(vcid)]
+        policies = {vcid: waiting.job.policy for vcid, waiting in pending.items()}
         admitted = store.replace(changes, [*self._written, self._new], policies)
         self.close()
         self._new = self.enter_context(store.new_object())
         self._pending, self._written, self.is_full = {}, [], False
-        return {change.vcid for change in changes} - {replacement.vcid for replacement in admitted}
+        return held | ({change.vcid for change in changes} - {change.vcid for change in admitted})
+
+    def _passes_new_hold(self, job: _Job) -> bool:
+        """Whether somebody has begun to need older values since the job was made [C1420]."""
+        limit = limit_for(self._leader, job.vcid, Removal.OLD_VALUES)
+        end = min(job.held_from, cut_after(job.due.to_read[-1]).removed_end)
+        return bool(job.due.dirty) and limit.keeps(end, job.due.end_offset)
 
     def _replacements(self, vcid: int) -> Iterator[Replacement]:
         """Yield one for each run of adjacent slices, leaving out those that have expired."""

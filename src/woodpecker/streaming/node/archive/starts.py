@@ -9,6 +9,7 @@ from woodpecker.streaming.core.archive.expiry import Expiry, cut_of, expiry_of, 
 from woodpecker.streaming.core.archive.purging import has_inexact_start
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.message_holds import load_holds
 from woodpecker.streaming.node.read.moving_starts import exact_start, held
 
 CHANNELS_A_TURN = 500
@@ -35,10 +36,9 @@ class Starts:
     async def checked(self, vcid: int, expiry: Expiry) -> Expiry:
         """Return the part of ``expiry`` that may be removed. Raises: Unavailable."""
         leader = self._leader
-        await leader.letter_holds.release(vcid)
         if not await leader.ages.is_valid(vcid):
             return Expiry()
-        await leader.subscriptions.load()
+        await load_holds(leader, vcid)
         return held(leader, vcid, expiry, leader.sequencer.age_clock_us)
 
     def passes_new_hold(self, vcid: int, cut: Cut, checked: Expiry) -> bool:

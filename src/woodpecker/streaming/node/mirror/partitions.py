@@ -38,11 +38,12 @@ from woodpecker.streaming.core.mirror.rules import (
 )
 from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.removal import Removal, UnfinishedRemoval
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.write.admission import PRESSED_MS, SPARED_SHARE, ceded, gone
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.holders import remove_unheld
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.moving_starts import delete_below
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.requests import Done
 from woodpecker.streaming.requests.base import DECLARED, members_only
@@ -176,7 +177,7 @@ class PartitionRequests:
         start = min(copied.start, copied.end)
         if start > leader.starts.sequenced(vcid).offset:
             await leader.settled()
-            await delete_below(leader, vcid, start)
+            await remove_unheld(leader, vcid, UnfinishedRemoval(Removal.MIRROR, start))
 
     def _store_health(self, copied: CopiedRange) -> None:
         if copied.complete_ms > 0:

@@ -13,6 +13,7 @@ from woodpecker.streaming.core.read.start import (
     moves_start,
     stored_start,
 )
+from woodpecker.streaming.core.removal import UnfinishedRemoval
 from woodpecker.streaming.node.sequencer import Sequencer
 
 
@@ -25,6 +26,8 @@ class KnownStarts:
 
     Attributes:
         watchers: are called with a vcid when that channel's durable start may have moved.
+        unfinished: by vcid, the removal that holders have stopped. A successor learns of it from
+            the replica's next snapshot, or from the mirror's next copy.
     """
 
     def __init__(
@@ -38,6 +41,7 @@ class KnownStarts:
         self._log_earliest = log_earliest
         self._write = write
         self.watchers: list[Callable[[int], None]] = []
+        self.unfinished: dict[int, UnfinishedRemoval] = {}
         # Each start is valid for as long as the fold has the seq and the offset beside it.
         self._starts: dict[int, tuple[tuple[int, int], ChannelStart]] = {}
         # The seq of each record in flight, with the start before that record.

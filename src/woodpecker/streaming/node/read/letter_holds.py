@@ -5,9 +5,9 @@ A restore sends such a letter again, and needs the original message for that.
 
 from woodpecker import Log
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.streaming.core.archive.expiry import NOT_HELD
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.queues.records import QueueRow
+from woodpecker.streaming.core.removal import NOT_HELD
 
 ASK_AGAIN_MS = 5_000.0
 

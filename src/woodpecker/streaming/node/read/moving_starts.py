@@ -23,6 +23,7 @@ from woodpecker.streaming.core.read.start import (
     is_uncounted,
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.removal import Removal
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.ages import Cutoff
 from woodpecker.streaming.node.read.locating import (
@@ -32,6 +33,7 @@ from woodpecker.streaming.node.read.locating import (
     position_at,
     seq_at,
 )
+from woodpecker.streaming.node.read.message_holds import limit_for, load_holds
 from woodpecker.streaming.node.read.offset_reader import OffsetReader
 from woodpecker.streaming.node.serving import Serving
 
@@ -109,7 +111,10 @@ async def trim(serving: Serving, vcid: int, before: int, check: Check) -> None:
 
 
 async def delete_below(serving: Serving, vcid: int, offset: int, check: Check | None = None) -> int:
-    """Remove the messages below an acknowledged offset, and return the durable first offset."""
+    """Remove the messages below an acknowledged offset, and return the durable first offset.
+
+    Without a check it passes all holders, as a forced trim does.
+    """
     if offset > serving.starts.sequenced(vcid).offset:
         await check_counted(serving, vcid, offset)
         position = await position_at(serving, vcid, offset)
@@ -158,9 +163,8 @@ async def apply_age(serving: Serving, vcid: int) -> None:
     aged = Expiry(tick=cutoff.tick)
     if not may_expire(fold, vcid, aged) or not await serving.ages.is_valid(vcid):
         return
-    await serving.subscriptions.load()
+    await load_holds(serving, vcid)
     now_us = cutoff.tick + age_s * 1_000_000
-    await serving.letter_holds.release(vcid)
     expiry = held(serving, vcid, aged, now_us)
     if cutoff.applied.get(vcid) == expiry or not may_expire(fold, vcid, expiry):
         return
@@ -191,13 +195,9 @@ def removes_messages(serving: Serving, vcid: int, record: Trim | Cut) -> bool:
 
 def held(serving: Serving, vcid: int, expiry: Expiry, now_us: int) -> Expiry:
     """Limit ``expiry`` by what holds the channel's messages now. The holds must be loaded."""
-    return with_holds(
-        serving.sequencer.fold,
-        vcid,
-        structs.replace(expiry, tick=min(expiry.tick, serving.isolation.held_tick(vcid, now_us))),
-        subscribed=serving.subscriptions.lowest(vcid),
-        dead=serving.letter_holds.lowest(vcid),
-    )
+    tick = min(expiry.tick, serving.isolation.held_tick(vcid, now_us))
+    limit = limit_for(serving, vcid, Removal.RETENTION)
+    return with_holds(structs.replace(expiry, tick=tick), limit)
 
 
 async def _first_kept(serving: Serving, vcid: int, expiry: Expiry, cutoff: Cutoff) -> Position:

@@ -29,8 +29,12 @@ class SubscriptionPositions:
 
     def lowest(self, vcid: int) -> Position | None:
         """Return the lowest position in a channel, including those that are being placed."""
-        placing = [position for other, position in self._placing if other == vcid]
-        return min([*self.of(vcid).values(), *placing], default=None)
+        return min((position for _, position in self.held(vcid)), default=None)
+
+    def held(self, vcid: int) -> list[tuple[str, Position]]:
+        """Return the names and positions in a channel, including those that are being placed."""
+        placing = [("(being created)", at) for other, at in self._placing if other == vcid]
+        return [*self.of(vcid).items(), *placing]
 
     def put(self, key: Key, done: Position | None) -> None:
         """Note a subscription's new position, or None if it was deleted."""

@@ -99,7 +99,7 @@ class Subscriptions:
         """
         return self._run_start if tail.seq == self._run_end else tail
 
-    # --- for retention and metrics ---
+    # --- for removals and metrics ---
 
     async def load(self) -> None:
         """Make ``positions`` complete. This writes nothing, so it also works on a full disk."""

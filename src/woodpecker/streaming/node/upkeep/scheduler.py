@@ -21,7 +21,7 @@ from woodpecker.streaming.core.write.session_room import room_of
 from woodpecker.streaming.frames import RetentionHolder
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.archive.slowing import SlowedTopics
-from woodpecker.streaming.node.holders import find_holders
+from woodpecker.streaming.node.holders import find_holders, resume_removals
 from woodpecker.streaming.node.holds import count_unadopted
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.figures import keep_measuring_queues
@@ -218,6 +218,7 @@ class Upkeep:
                     await subscriptions.load()
                     needs_positions = False
                 self.unadopted = count_unadopted(leader)
+                await resume_removals(leader)
                 self.holders = tuple((await find_holders(leader))[:NAMED_HOLDERS])
             except (WoodpeckerError, Refused) as error:
                 if leader.refusal is None:
