@@ -1,9 +1,14 @@
 """The methods of a channel that count and trim its messages and administer its readers."""
 
+import logging
 from dataclasses import replace
 from functools import partial
 
 from woodpecker.base.runtime.waves import together
+from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.log.rules import guests
+from woodpecker.log.rules.ids import check_name
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout, origin_of
@@ -20,6 +25,9 @@ from woodpecker.streaming.client.subscriptions.admin import (
 )
 from woodpecker.streaming.client.trimming import ChannelTrim, all_of, trim
 from woodpecker.streaming.core.values import Boundary, Position, Start
+from woodpecker.streaming.requests.replicas import DeleteReplica, ReplicaRef
+
+_log = logging.getLogger("woodpecker.replica")
 
 
 class ChannelAdmin(QueueAdmin):
@@ -169,8 +177,28 @@ class ChannelAdmin(QueueAdmin):
             OutcomeUnknown: The replica may have been deleted. Repeat the call with
                 ``missing_ok=True``.
         """
-        env, layout = self._env, self._layout
-        await descriptions.delete_replica(env, layout, name, force=force, missing_ok=missing_ok)
+        if type(force) is not bool:
+            raise InvalidRequest(f"force={force!r}: use True or False")
+        first = self._layout.first
+        ref = ReplicaRef(
+            channel=first.name,
+            name=check_name(name, "replica"),
+            vcid=first.vcid,
+            is_whole=self._layout.is_whole,
+        )
+        request, what = DeleteReplica(replica=ref, force=force), f"delete replica {name!r}"
+        try:
+            reply = await ask_coordinator(self._env, request, what, changes=True)
+        except NotFound:
+            if not missing_ok:
+                raise
+            return
+        for folder in reply.left:
+            _log.warning(
+                "replica %r is deleted, but the service cannot reach log %r in %s: to delete its "
+                "snapshots, run `woodpecker cursor delete %s %s --force` with that store",
+                name, folder.log, folder.store, folder.log, guests.cursor_name(folder.prefix),
+            )  # fmt: skip
 
     def _with_origin(self, position: Position, index: int = 0) -> Boundary:
         return position.boundary_of(origin_of(self._layout.partitions[index]))

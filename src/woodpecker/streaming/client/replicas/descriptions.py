@@ -1,20 +1,14 @@
 """What the service knows of replicas, as users and commands see it."""
 
-import logging
 from collections import Counter
 from datetime import UTC, datetime
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.log.rules import guests
-from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.core.replicas.records import WHOLE
 from woodpecker.streaming.requests import replicas as requests
-
-_log = logging.getLogger("woodpecker.replica")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -182,31 +176,3 @@ async def replicas_in(env: Environment, layout: Layout) -> list[ReplicaDescripti
     """Describe the replicas of a whole channel and its partitions, or those of one partition."""
     found = await describe_replicas(env, layout.first.name)
     return [one for one in found if layout.is_whole or one.partition == layout.first_number]
-
-
-async def delete_replica(
-    env: Environment, layout: Layout, name: str, *, force: bool, missing_ok: bool
-) -> None:
-    """Do the work of ``Channel.delete_replica``."""
-    if type(force) is not bool:
-        raise InvalidRequest(f"force={force!r}: use True or False")
-    first = layout.first
-    ref = requests.ReplicaRef(
-        channel=first.name,
-        name=check_name(name, "replica"),
-        vcid=first.vcid,
-        is_whole=layout.is_whole,
-    )
-    request = requests.DeleteReplica(replica=ref, force=force)
-    try:
-        reply = await ask_coordinator(env, request, f"delete replica {name!r}", changes=True)
-    except NotFound:
-        if not missing_ok:
-            raise
-        return
-    for folder in reply.left:
-        _log.warning(
-            "replica %r is deleted, but the service cannot reach log %r in %s: to delete its "
-            "snapshots, run `woodpecker cursor delete %s %s --force` with that store",
-            name, folder.log, folder.store, folder.log, guests.cursor_name(folder.prefix),
-        )  # fmt: skip
