@@ -3,11 +3,16 @@
 import asyncio
 import json
 import re
+import subprocess
+import sys
 import time
 
 import pytest
 from tests.integration.streaming_kit import up
+from tests.processes import spawn
 from tests.unit.cli.kit import Cli
+
+MAIN = [sys.executable, "-c", "from woodpecker.cli.main import main; main()"]
 
 
 @pytest.fixture(scope="module")
@@ -80,6 +85,23 @@ def test_messages_are_given_as_texts(cli, channel) -> None:
     found = cli.ok("consume", channel, "--key", "7", "--format", "raw")
     assert found == b"paidtwo\nlines"
     assert cli.ok("subscribe", channel, "audit", "--key", "7", "--limit", "1") == b"paid\n"
+
+
+def test_a_pipe_gets_acknowledged_messages_only_on_request(cli, channel) -> None:
+    def piped(*flags):
+        words = [*MAIN, "--store", cli.store, "subscribe", channel, "work", "--shared", *flags]
+        return spawn(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+
+    refused = piped()
+    printed, error = refused.communicate(timeout=60)
+    assert (refused.returncode, printed) == (3, b"") and b"--max N" in error
+    assert cli.json("subscription", "list", channel) == []
+
+    assert piped("--max", "1").communicate(timeout=60)[0] == b"0\n"
+    following = piped("--ack", "auto")
+    assert following.stdout.readline() == b"1\n"
+    following.terminate()
+    following.communicate(timeout=60)
 
 
 def test_messages_are_printed_by_a_template(cli, channel) -> None:

@@ -4,6 +4,7 @@ import errno
 import io
 import os
 import signal
+import stat
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -57,6 +58,15 @@ def print_in_utf8() -> None:
                 stream.reconfigure(encoding="utf-8", errors="backslashreplace")
             elif stream.encoding == "ascii":
                 stream.reconfigure(encoding="utf-8", errors=stream.errors)
+
+
+def prints_into_pipe() -> bool:
+    """Return whether the standard output is a pipe or a socket, whose reader confirms nothing."""
+    try:
+        mode = os.fstat(sys.stdout.fileno()).st_mode
+    except OSError, ValueError:
+        return False  # it is no file of the operating system
+    return stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)
 
 
 def is_closed_pipe(error: OSError) -> bool:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.base.host.system import prints_into_pipe
 from woodpecker.cli.channel.channels import ChannelName
 from woodpecker.cli.common import table_flags
 from woodpecker.cli.common.formats import Output, Shape
@@ -108,10 +109,10 @@ FirstStart = Annotated[
     ),
 ]
 AckMode = Annotated[
-    Ack,
+    Ack | None,
     typer.Option(
         help="auto acknowledges each message once it is printed. With none, the messages "
-        "are delivered again."
+        "are delivered again. The default is auto, but output to a pipe needs this option or --max."
     ),
 ]
 Most = Annotated[
@@ -242,7 +243,7 @@ def subscribe(
     name: ChannelName,
     cursor: SubscriptionName,
     start: FirstStart = None,
-    ack: AckMode = Ack.AUTO,
+    ack: AckMode = None,
     limit: Most = None,
     type_: Type = None,
     key: Key = None,
@@ -292,9 +293,14 @@ def subscribe(
     )
     if not shared and (given := options.given):
         raise InvalidRequest(f"--{given[0].replace('_', '-')} needs --shared")
+    if ack is None and limit is None and prints_into_pipe():
+        raise InvalidRequest(
+            "a pipe takes many messages that its reader may never see, and they would all be "
+            "acknowledged: give --max N, or --ack none to keep them, or --ack auto to accept that"
+        )
 
     async def work(client: StreamingClient) -> None:
-        queue, is_auto = options if shared else None, ack is Ack.AUTO
+        queue, is_auto = options if shared else None, ack is not Ack.NONE
         await copy_subscribed(
             client, request, cursor, sys.stdout.buffer, acknowledge=is_auto, shared=queue
         )
