@@ -36,6 +36,7 @@ class Store:
             save=self._save,
             load=self._load,
             snapshot_every=None if read_only else SNAPSHOT_EVERY,
+            trim=not read_only,
         )
 
     def get(self, key: str, *, after: int | None = None) -> str | None:

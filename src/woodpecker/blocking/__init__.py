@@ -319,6 +319,7 @@ class Log(Shown):
         keep_snapshots: int = 2,
         name: str | None = None,
         max_pause_ms: int = 1000,
+        trim: bool = False,
     ) -> Replica:
         """Rebuild your state from the log, and keep it up to date. See ``woodpecker.Log.replica``."""
         options = ReplicaOptions(
@@ -326,6 +327,7 @@ class Log(Shown):
             snapshot_every=snapshot_every,
             keep_snapshots=keep_snapshots,
             max_pause_ms=max_pause_ms,
+            trim=trim,
         )
         inner = log_module.replica_of(self._inner, FunctionsInThread(apply, save, load), options)
         return Replica(self._portal.call(inner.open()), self._portal)

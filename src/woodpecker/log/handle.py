@@ -214,6 +214,7 @@ class Log:
         keep_snapshots: int = 2,
         name: str | None = None,
         max_pause_ms: int = 1000,
+        trim: bool = False,
     ) -> Opening[Replica]:
         """Rebuild your state from the newest snapshot and the log, and keep it up to date.
 
@@ -233,11 +234,12 @@ class Log:
                 the next older snapshot.
             snapshot_every: Save a snapshot in the background after this many entries. By default,
                 only ``Replica.snapshot`` saves one.
-            keep_snapshots: How many snapshots to keep, from 1 to 100. The log is trimmed to the
-                oldest of them, so that it can stand in for a newer one that is damaged.
+            keep_snapshots: How many snapshots to keep, from 1 to 100. The log keeps its entries
+                from the oldest of them on, so that it can stand in for a newer one that is damaged.
             name: Required with ``save`` or ``load``. Replicas with the same name share their
                 snapshots, so give each kind of state that you derive from one log its own name.
             max_pause_ms: The same as in ``read_batches``.
+            trim: After each snapshot, trim the log to the oldest kept one, but not past any cursor.
         Raises:
             InvalidRequest: An argument is invalid.
             OutOfRange: Entries were trimmed, and no snapshot covers them.
@@ -250,6 +252,7 @@ class Log:
             snapshot_every=snapshot_every,
             keep_snapshots=keep_snapshots,
             max_pause_ms=max_pause_ms,
+            trim=trim,
         )
         return Opening(replica_of(self, StateFunctions(apply, save, load), options).open())
 

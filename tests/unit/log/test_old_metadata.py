@@ -201,7 +201,9 @@ async def test_a_replica_gets_back_the_snapshot_that_its_log_was_trimmed_to(clie
     old = await client.environment.catalog.store.list("meta/")
     await write(log, b"one")
     uses = {"save": lambda file: file.write(b"state"), "load": lambda f: loaded.append(f.read())}
-    async with log.replica(lambda _: None, name="state", keep_snapshots=1, **uses) as replica:
+    async with log.replica(
+        lambda _: None, name="state", keep_snapshots=1, trim=True, **uses
+    ) as replica:
         await replica.snapshot()
     await client.run_background()
     await put_back(client, old)

@@ -42,9 +42,8 @@ class Numbers:
         self.seen = json.load(file)
 
     def of(self, log, **options):
-        return log.replica(
-            self.apply, **{"name": "state", "save": self.save, "load": self.load, **options}
-        )
+        uses = {"name": "state", "save": self.save, "load": self.load} | options
+        return log.replica(self.apply, **{"trim": uses["save"] is not None} | uses)
 
 
 async def write(log, count, *replicas):
@@ -77,6 +76,21 @@ async def stored_seqs(log):
 @pytest.fixture(autouse=True)
 def _small_parts(monkeypatch):
     monkeypatch.setattr(snapshots, "PART_BYTES", 16)
+
+
+@on_virtual_time
+async def test_a_replica_removes_no_entry_unless_it_is_asked_to():
+    log, state = (await BucketWorld().create()).log(), Numbers()
+    async with log.replica(state.apply, name="state", save=state.save, load=state.load) as replica:
+        for _ in range(3):
+            await write(log, 10, replica)
+            await replica.snapshot()
+    assert [entry.seq async for entry in log.read()] == [*range(30)]
+    assert await stored_seqs(log) == [20, 30]
+    with pytest.raises(wp.InvalidRequest, match="save="):
+        await log.replica(state.apply, name="state", load=state.load, trim=True)
+    with pytest.raises(wp.InvalidRequest, match="trim='no'"):
+        await state.of(log, trim="no")
 
 
 @on_virtual_time

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
+from reprlib import repr as brief
 from typing import Self
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -45,10 +46,13 @@ class ReplicaOptions:
     snapshot_every: int | None
     keep_snapshots: int
     max_pause_ms: int
+    trim: bool
 
     def __post_init__(self) -> None:
         check_pause(self.max_pause_ms)
         check_counts(self.snapshot_every, self.keep_snapshots, "entries")
+        if type(self.trim) is not bool:
+            raise InvalidRequest(f"trim={brief(self.trim)}: use True or False")
 
 
 class Replica(BaseReplica):
@@ -75,10 +79,10 @@ class Replica(BaseReplica):
         self._log = log
         self._log_id = log_id
         self._options = options
-        self._snapshots = SnapshotStore(env, log, log_id, self._name)
+        self._snapshots = SnapshotStore(env, log, log_id, self._name, trims=options.trim)
         self._next_seq = 0
         self._saved_seq = 0  # automatic snapshots count their entries from here
-        if options.snapshot_every is not None:
+        if options.snapshot_every is not None or options.trim:
             self._check_can_save()
 
     def __repr__(self) -> str:
@@ -280,7 +284,7 @@ class Replica(BaseReplica):
             kept = await self._snapshots.kept()
             newest = kept[0] if kept else None
             is_due = self._next_seq - (newest.seq if newest else 0) >= least_entries
-            # The log is about to be trimmed to the newest one, or the caller is going to rely on it.
+            # The log may be about to be trimmed to the newest one, or the caller is going to rely on it.
             is_needed = is_due or least_entries == 1
             is_damaged = is_needed and newest and await self._snapshots.is_damaged(newest)
             if is_due or is_damaged:

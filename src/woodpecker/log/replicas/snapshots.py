@@ -107,7 +107,10 @@ async def _make_room(env: Environment, manifest: Manifest, replica: str, size_by
 class SnapshotStore:
     """The snapshots with one name in one log. Every method can raise the errors of the store."""
 
-    def __init__(self, env: Environment, log: str, log_id: str, name: str) -> None:
+    def __init__(
+        self, env: Environment, log: str, log_id: str, name: str, *, trims: bool = False
+    ) -> None:
+        self._trims = trims
         self._env = env
         self._log = log
         self._log_id = log_id
@@ -170,15 +173,15 @@ class SnapshotStore:
             await discard()
 
     async def clean_up(self) -> Kept:
-        """Trim the log, delete the parts that nobody needs [C253], and return the list."""
+        """Trim the log if that was asked for, delete the parts that nobody needs [C253], and return the list."""
         _, position, kept = await self._read()
         if not kept:
             return ()
         # A conflict means that others are trimming, and the next snapshot tries again.
         with suppress(Conflict):
-            await retention.trim(
-                self._env, self._log, self._log_id, before=min(position, kept[-1].seq)
-            )
+            if self._trims:
+                before = min(position, kept[-1].seq)
+                await retention.trim(self._env, self._log, self._log_id, before=before)
         names = [obj.name for obj in await self._objects.list(snapshots.prefix_of(self._name))]
         garbage = [name for name in names if snapshots.is_garbage(kept, self._name, name)]
         if garbage and not await holds.is_held(self._env, self._log_id):

@@ -73,7 +73,7 @@ async def test_a_damaged_snapshot_of_a_replica_is_noticed():
     async with site() as here:
         log = await here.append("log", 3)
         functions = {"save": lambda file: file.write(b"state"), "load": ignore, "name": "state"}
-        async with log.replica(ignore, **functions, keep_snapshots=1) as replica:
+        async with log.replica(ignore, **functions, keep_snapshots=1, trim=True) as replica:
             await replica.catch_up()
             await replica.snapshot()
         await here.back_up()
