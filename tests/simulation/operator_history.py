@@ -44,8 +44,8 @@ SHORT_S, RESTORE_S = 10, 31
 REPAIR_EPOCHS = 1_000
 ORIGIN = "/objects/origin"
 # Parts of the keys of the objects that these releases did not write.
-NOT_IN_0_4 = ("stamps/note-", "protected/", "/note-options", "journals/")
-NOT_IN_0_3 = ("stamps/", "protected/", "/note-", "journals/", "names/", ORIGIN)
+NOT_IN_0_4 = ("stamps/note-", "protected/", "topics/", "/note-options", "journals/")
+NOT_IN_0_3 = ("stamps/", "protected/", "topics/", "/note-", "journals/", "names/", ORIGIN)
 
 
 class History(Story):

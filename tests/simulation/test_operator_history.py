@@ -1,15 +1,19 @@
 """A repair after any history of an operator loses nothing, and opens nothing."""
 
 import asyncio
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from tests.combinations.stateful.old_metadata import snapshot_of
 from tests.seeds import seeds
+from tests.simulation.old_service import LONG_S
 from tests.simulation.operator_history import NOT_IN_0_4, live, run_seed
 
+import woodpecker as wp
 from woodpecker.errors import Corrupt
 from woodpecker.log.integrity import option_notes
 from woodpecker.streaming.metadata import access
+from woodpecker.testing.sim.objects import SimObjectStore
 from woodpecker.tools.repair import log_holds, store
 
 MOST_SEEDS = 60
@@ -71,6 +75,41 @@ def test_a_repair_asks_for_the_journals_of_a_closed_segment_instead_of_waiting_f
         assert "log recover" not in problem
         await history.recover()
         await history.check_messages()
+
+    live(scenario)
+
+
+@pytest.mark.parametrize("has_other_changes", [False, True])
+def test_a_repair_closes_a_segment_whose_end_only_the_lost_metadata_had(has_other_changes):
+    async def scenario(history):
+        async with history.cluster.store() as store:
+            log = await store.create_log("wal", mode="quorum")
+            writer = await log.open_writer()
+            await writer.append(b"first")
+            snapshot = snapshot_of(history.town)
+            await writer.append(b"last")
+            # The journals learn of the end, but cannot seal, which would reveal the old metadata.
+            full = AsyncMock(side_effect=wp.Unavailable("the bucket is full"))
+            with patch.multiple(SimObjectStore, create=full, write_stream=full):
+                await writer.close()
+                await asyncio.sleep(5)
+            history.journals._is_over = True
+            for node in history.journals.nodes:
+                history.journals.kill(node, power=False, down_s=LONG_S)
+        if has_other_changes:
+            async with (
+                history.cluster.store() as store,
+                (await store.create_log("new", mode="object")).open_writer() as writer,
+            ):
+                await writer.append(b"new")
+        await history.lose(snapshot)
+        await history.restart_all()
+        findings = await history.repair_once()
+        assert not findings.problems
+        assert any("open segment of log 'wal'" in one for one in findings.changes), findings
+        async with history.cluster.store() as store:
+            entries = (await store.open_log("wal")).read()
+            assert [bytes(one.payload) async for one in entries] == [b"first", b"last"]
 
     live(scenario)
 

@@ -20,7 +20,7 @@ from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.access.users import with_quota, with_user, without_user
-from woodpecker.streaming.core.backup import notes
+from woodpecker.streaming.core.backup import notes, topic_notes
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.mirror.source import MirrorSource
 from woodpecker.streaming.metadata.access import AccessRecords
@@ -243,6 +243,7 @@ async def a_cleanup_policy_and_a_mirror(history):
     attributes = MirrorSource(servers="source:9092", topic_id="t").attributes
     await history.cluster.ask(CreateChannel(name="copy", request="r", attributes=attributes))
     await history.lose({})
+    await history.drop_notes([topic_notes.PREFIX])
     assert "'copy' has lost its source" in str((await history.repair_once()).problems)
     await history.recover()
     table = (await history.records.load(VCHANNELS.key("table"))).record

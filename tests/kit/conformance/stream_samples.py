@@ -530,6 +530,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
                     properties=((b"a", b"\xff"),),
                     key="k",
                     partitions=(0, 2),
+                    remember_s=60,
                 )
             ],
         ),

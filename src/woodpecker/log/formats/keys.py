@@ -32,6 +32,7 @@ Object store, relative to its root prefix:
 ``journals/<node>/<incarnation>``                   empty note of a journal that may hold entries
 ``journals/!complete``                              empty note that an older store's journals are all noted
 ``protected/<vcid>``                                empty note that a channel is protected
+``topics/<vcid>-<version>-<digest>``                note of a topic's record
 ``pairing/<generation>-<token>-<digest>``           note of where the store's metadata is
 ``names/<xx>/<digest of name>-<log id>``            note of a log's name and first options
 ``<log id>/pages/<level>-<first>-<last>-<digest>``  page of older segments

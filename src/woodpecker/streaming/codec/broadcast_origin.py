@@ -20,16 +20,26 @@ class _Stored(msgspec.Struct, omit_defaults=True):
     key: str | None = None
     barrier: bool = False
     partitions: tuple[int, ...] = ()
+    remember_s: int = 0
 
 
 _decode = msgspec.json.Decoder(_Stored).decode
 _GENUINE, _COPIED = b'{"id":', b'{"of":'
 
 
-def with_origin(properties: Properties, origin: BroadcastOrigin, offset: int) -> Properties:
+def with_origin(
+    properties: Properties, origin: BroadcastOrigin, offset: int, remember_s: int = 0
+) -> Properties:
     """Return all properties of a broadcast's message that is written at ``offset``."""
-    stored = _Stored(origin.id, offset, origin.key, origin.is_barrier, origin.partitions)
+    stored = _Stored(
+        origin.id, offset, origin.key, origin.is_barrier, origin.partitions, remember_s
+    )
     return ((ORIGIN, msgspec.json.encode(stored)), *properties)
+
+
+def remember_s_in(properties: Properties) -> int:
+    """Return how long the key of a message with an origin is remembered, or 0 for ever."""
+    return _decode(properties[0][1]).remember_s
 
 
 def has_origin(properties: Properties) -> bool:

@@ -26,7 +26,7 @@ from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.access.grants import Rules, quotas_of
 from woodpecker.streaming.core.access.quotas import CHECK_QUOTA, QUOTA
-from woodpecker.streaming.core.channels import broadcasts
+from woodpecker.streaming.core.channels import broadcasts, recovered_broadcasts
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.records import (
     BroadcastKey,
@@ -101,6 +101,7 @@ class BroadcastManager:
         self._by_key: dict[str, _Task] = {}
         self._tickets = 0
         self._is_ready = False
+        self._has_recovered = False  # whether a repair has stored keys, which costs a further read
         self._jobs = Jobs(context.runtime, at_once=AT_ONCE)
         self._upkeep = Jobs(context.runtime, at_once=2)
 
@@ -128,10 +129,12 @@ class BroadcastManager:
         )
         if isinstance(found, BaseException):
             raise found
-        if found is not None:
+        if recovered := await self._recovered(request, found, targets):
+            found, targets = recovered
+        elif found is not None:
             targets = await self._still_lacking(found, request, targets)
-            if not targets:
-                return _as_named(_told(found), request.targets)
+        if found is not None and not targets:
+            return _as_named(_told(found), request.targets)
         if isinstance(targets, BaseException):
             raise targets
         await wait_for_quotas(self._owners, self._rules(), targets)
@@ -256,6 +259,25 @@ class BroadcastManager:
             if record is not None and not broadcasts.is_tombstone(record):
                 return record
         return None
+
+    async def _recovered(
+        self,
+        request: Broadcast,
+        own: BroadcastRecord | None,
+        targets: Sequence[VchannelRecord] | BaseException,
+    ) -> tuple[BroadcastRecord, Sequence[VchannelRecord]] | None:
+        """Return the broadcast that a repair has found for this key, and where it must still go."""
+        if not self._has_recovered or request.generated_key_s or isinstance(targets, BaseException):
+            return None
+        shown_key = request.key.removeprefix(request.user_prefix)
+        record = await self._load(recovered_broadcasts.key_for(shown_key))
+        if record is None or (own is not None and own.id > record.id):
+            return None
+        if record.state is not BroadcastState.DONE:
+            text = f"broadcast {request.key!r} is being finished after a repair: try again"
+            raise _refused(ErrorCode.LATER, text)
+        is_barrier = isinstance(request, SendBroadcast) and request.barrier
+        return recovered_broadcasts.as_repeated(record, request.key, targets, is_barrier=is_barrier)
 
     async def _still_lacking(
         self,
@@ -507,6 +529,9 @@ class BroadcastManager:
     async def _rebuild(self) -> None:
         """Fence older coordinators, then take over their broadcasts in order of id [C26]."""
         await self._ids.fence()
+        if self._ids.counters.next_broadcast > 1:
+            prefix = BROADCAST_KEYS.prefix + recovered_broadcasts.PREFIX
+            self._has_recovered = bool(await self._records.store.list(prefix, limit=1))
         await self._take_over(self._ids.counters.unfinished)
         self._is_ready = True
 

@@ -45,11 +45,15 @@ class ChannelCatalog:
 
     Args:
         on_surprise: is called with a record that was found changed in the store.
+
+    Attributes:
+        watchers: are called with the earlier and with the later form of each record that changes.
     """
 
     def __init__(
         self, context: CoordinatorContext, on_surprise: Callable[[VchannelRecord], None]
     ) -> None:
+        self.watchers: list[Callable[[VchannelRecord], None]] = []
         self._context = context
         self._records = context.records
         self._runtime = context.runtime
@@ -280,6 +284,9 @@ class ChannelCatalog:
         self._snapshot.note_change(name)
         if _active((before, after)):
             self._changes.add(name, self._sorted)
+        for record in filter(None, (before, after)):
+            for watcher in self.watchers:
+                watcher(record)
         return True
 
 

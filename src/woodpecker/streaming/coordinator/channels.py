@@ -35,6 +35,7 @@ from woodpecker.streaming.coordinator.policies import (
     send_policy,
 )
 from woodpecker.streaming.coordinator.restoring import Restores, given_up
+from woodpecker.streaming.coordinator.topic_notes import TopicNotes
 from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
 from woodpecker.streaming.core.backup.adoption import is_from_backup, partitions_of
 from woodpecker.streaming.core.channels.catalog import placeholder
@@ -128,6 +129,7 @@ class ChannelManager:
         self._cover_due_ms: dict[str, float] = {}
         self._announce = announce
         self.catalog = ChannelCatalog(context, self._adopt)
+        self._topic_notes = TopicNotes(context, self.catalog)
         self._jobs = Jobs(context.runtime, at_once=FINISH_AT_ONCE)
         self._partitions = Partitions(
             self.catalog,
@@ -393,7 +395,12 @@ class ChannelManager:
         changed = await self._changes.apply(checked(request))
         if PREFIX + PROTECTED in (*dict(request.attributes), *request.without):
             await self._note_protection(changed)
-        return self._described(changed)
+        return await self._noted(changed)
+
+    async def _noted(self, topic: VchannelRecord) -> Channel:
+        """Describe a topic that has changed, once a repair would know of that [C1401]."""
+        await self._topic_notes.note(topic)
+        return self._described(topic)
 
     async def _note_protection(self, topic: VchannelRecord) -> None:
         """Tell a later repair whether a topic is protected [C1014]. Raises: OutcomeUnknown."""
@@ -422,15 +429,15 @@ class ChannelManager:
 
     async def scope(self, request: ScopeSubscription) -> Channel:
         """Note which partitions a subscription is for. Raises: as ``Changes.scope``."""
-        return self._described(await self._changes.scope(request))
+        return await self._noted(await self._changes.scope(request))
 
     async def promote(self, request: PromoteMirror) -> Channel:
         """Make a mirrored topic writable. Raises: as ``Changes.promote``."""
-        return self._described(await self._changes.promote(request))
+        return await self._noted(await self._changes.promote(request))
 
     async def revert(self, request: RevertMirror) -> Channel:
         """Make a promoted topic a mirror again. Raises: as ``Changes.revert``."""
-        return self._described(await self._changes.revert(request))
+        return await self._noted(await self._changes.revert(request))
 
     # --- finishing ---
 
@@ -493,6 +500,7 @@ class ChannelManager:
             if not seen.record.topic:
                 # Any coordinator could finish the topic from the records that exist now [C450].
                 steps.append(self._stamps.stamp(needs_bucket=False))
+                steps.append(self._topic_notes.note(seen.record))
             await together(lambda step: step, steps)
         except Refused as error:
             if error.refusal.kind in (ErrorCode.EXISTS, ErrorCode.GONE):
@@ -549,12 +557,15 @@ class ChannelManager:
         try:
             await self.catalog.open()
             self._survey()
+            self._topic_notes.begin()
             while True:
                 self._jobs.start("maintain the catalog", self.catalog.maintain())
                 if not self.defaults.is_loaded:
                     self._jobs.start("load the default retention", self.defaults.load())
                 if self._unnoted:
                     self._jobs.start("note the protected channels", self._note_protections())
+                if self._topic_notes.is_due:
+                    self._jobs.start("note the topics", self._topic_notes.catch_up())
                 await self._repair(list(self._changes.to_repair), 0)
                 # An operation that has only just begun is still being finished by its caller.
                 waiting = list(self._unfinished)

@@ -27,7 +27,10 @@ class BroadcastOrigin:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BroadcastCopy:
-    """The message of one broadcast for one partition. Only a barrier has ``partitions``."""
+    """The message of one broadcast for one partition. Only a barrier has ``partitions``.
+
+    ``remember_s`` tells a repair when its caller may use the key again. 0 means never.
+    """
 
     id: int
     payload: bytes = b""
@@ -35,6 +38,7 @@ class BroadcastCopy:
     properties: Properties = ()
     key: str = ""
     partitions: tuple[int, ...] = ()
+    remember_s: int = 0
 
     @property
     def origin(self) -> BroadcastOrigin:

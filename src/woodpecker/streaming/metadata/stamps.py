@@ -83,6 +83,16 @@ class Stamps:
     def _record(self) -> StampRecord:
         return self._seen.record or StampRecord()
 
+    @property
+    def number(self) -> int:
+        """The number of the newest stamp that this process has read or written."""
+        return max(self._record.number, self._remembered.number if self._remembered else 0)
+
+    @property
+    def is_owing(self) -> bool:
+        """Whether the bucket has not taken a stamp, and so is unlikely to take anything else."""
+        return self._owed is not None
+
     async def find_problem(self) -> str:
         """Return why the service must not run, or "", and write nothing. Raises: Unavailable."""
         record, listed = StampRecord(), [] if self._owed is None else [self._owed]
@@ -123,7 +133,7 @@ class Stamps:
             may_delete: do without the bucket only if there was no time for a restore [C457].
         """
         if not (needs_bucket or self._is_in_bucket):
-            if await _in_time(self._shared_check()):
+            if await in_time(self._shared_check()):
                 return
             if await self._recall() and (not may_delete or self._is_watched()):
                 return
@@ -148,7 +158,7 @@ class Stamps:
         try:
             if needs_bucket or self._is_in_bucket:
                 await self._shared_stamp()
-            elif not await _in_time(self._shared_stamp()):
+            elif not await in_time(self._shared_stamp()):
                 await self._shared_owing()
         except StaleMetadata:
             raise
@@ -311,7 +321,7 @@ class Stamps:
         await self._write(max([self._record.stamp, *self._listed]))
 
 
-async def _in_time(call: Awaitable[None]) -> bool:
+async def in_time(call: Awaitable[None]) -> bool:
     """Return whether the stores let a call succeed soon. Raises: StaleMetadata."""
     try:
         async with asyncio.timeout(PATIENCE_S):

@@ -211,7 +211,8 @@ async def _append_broadcasts(
             position = judged.position
             positions.append(Position(position.seq, 0, position.tick, position.low, leader.term))
             continue
-        properties = with_origin(copy.properties, copy.origin, fold.first_offset(body, vcid, 1))
+        offset = fold.first_offset(body, vcid, 1)
+        properties = with_origin(copy.properties, copy.origin, offset, copy.remember_s)
         size_bytes = size_of(Messages(payloads=(copy.payload,), properties=(properties,)))
         body = structs.replace(body, size_bytes=size_bytes)
         meta = leader.write_record(body, vcid=vcid, payload=copy.payload, properties=properties)

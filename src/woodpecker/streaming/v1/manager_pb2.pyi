@@ -541,20 +541,22 @@ class AppendControlRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., kind: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., trim_before: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., broadcast_id: _Optional[int] = ..., broadcast_floor: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ..., version: _Optional[int] = ..., broadcasts: _Optional[_Iterable[_Union[BroadcastCopy, _Mapping]]] = ..., tick: _Optional[int] = ..., partitions: _Optional[int] = ..., force: bool = ...) -> None: ...
 
 class BroadcastCopy(_message.Message):
-    __slots__ = ("id", "payload", "type", "properties", "key", "partitions")
+    __slots__ = ("id", "payload", "type", "properties", "key", "partitions", "remember_s")
     ID_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     PROPERTIES_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    REMEMBER_S_FIELD_NUMBER: _ClassVar[int]
     id: int
     payload: bytes
     type: str
     properties: _containers.RepeatedCompositeFieldContainer[_values_pb2.Property]
     key: str
     partitions: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, id: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ..., properties: _Optional[_Iterable[_Union[_values_pb2.Property, _Mapping]]] = ..., key: _Optional[str] = ..., partitions: _Optional[_Iterable[int]] = ...) -> None: ...
+    remember_s: int
+    def __init__(self, id: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ..., properties: _Optional[_Iterable[_Union[_values_pb2.Property, _Mapping]]] = ..., key: _Optional[str] = ..., partitions: _Optional[_Iterable[int]] = ..., remember_s: _Optional[int] = ...) -> None: ...
 
 class ControlWritten(_message.Message):
     __slots__ = ("position", "positions")

@@ -341,7 +341,7 @@ class Rest:
 
 def copy_entry(copy: BroadcastCopy, *, offset: int, seq: int, tick: int, term: int) -> Entry:
     """Return the entry of a broadcast's copy that the backup lacks [C249]."""
-    properties = with_origin(copy.properties, copy.origin, offset)
+    properties = with_origin(copy.properties, copy.origin, offset, copy.remember_s)
     size_bytes = size_of(Messages(payloads=(copy.payload,), properties=(properties,)))
     return Entry(
         PLAIN, offset, 1, 1, seq, tick, seq, term, tick // 1000, size_bytes, (copy.payload,),

@@ -9,6 +9,7 @@ from collections.abc import Collection, Container, Iterator
 from dataclasses import replace
 
 from woodpecker.base.runtime.waves import in_pool
+from woodpecker.base.text import first_few
 from woodpecker.errors import Conflict
 from woodpecker.log.environment import Environment
 from woodpecker.log.handle import Log
@@ -22,9 +23,8 @@ from woodpecker.streaming.coordinator.channels import VCID_BLOCK
 from woodpecker.streaming.core.backup.adoption import RestoredLog, Stage
 from woodpecker.streaming.core.backup.history import term_after_restore
 from woodpecker.streaming.core.backup.notes import keeping_age, with_ids
-from woodpecker.streaming.core.backup.repairing import finished_since, recovered_counters
+from woodpecker.streaming.core.backup.repairing import recovered_counters
 from woodpecker.streaming.core.backup.stamps import stamps_in
-from woodpecker.streaming.core.channels.broadcasts import without_missing
 from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.channels.protection import with_protection
 from woodpecker.streaming.core.channels.recovering import UNKNOWN_SOURCE
@@ -46,6 +46,7 @@ from woodpecker.streaming.metadata.notes import notes_of
 from woodpecker.streaming.metadata.stamps import stamps_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.restore import Restoring
+from woodpecker.tools.repair.broadcasts import BroadcastRecovery
 from woodpecker.tools.repair.logins import check_users, plan_logins, secure_logins
 from woodpecker.tools.repair.report import Findings
 from woodpecker.tools.repair.service_evidence import examine_service
@@ -63,13 +64,6 @@ STAYS_STOPPED = "the streaming service stays stopped until a later repair finds 
 REBUILD = "the service's topics, splits and checkpoints are recovered from the repaired logs"
 NEW_IDS = (
     "Kafka's ids for the cluster, its topics and brokers. They change if the metadata lacked them"
-)
-UNKNOWN = (
-    "which recovered logs were one channel's own, and which topics followed the default retention",
-    "later settings of topics other than retention and compaction, such as a limit on the size of messages",
-    "whether a recovered channel with a name like orders:1 was a partition. It becomes one",
-    "whether a later subscription was for partition 0 alone. It is extended to all partitions",
-    "later broadcasts. Repeating one sends it again, and an unfinished one stays incomplete",
 )
 
 
@@ -98,7 +92,7 @@ async def plan_service(
 async def _plan_service(env: Environment, repaired: Collection[str]) -> Findings:
     if any(map(may_be_used, repaired)):
         logins = await plan_logins(env, is_old=True)
-        return Findings(changes=[*logins, REBUILD, RESUME], unknown=list(UNKNOWN))
+        return Findings(changes=[*logins, REBUILD, RESUME])
     stamps = stamps_of(env)
     if await stamps.find_problem():
         survey, is_old = await survey_service(env), True
@@ -148,9 +142,9 @@ async def repair_service(
     if not confirms_users and (unconfirmed := await check_users(env)).problems:
         return unconfirmed
     records = StreamRecords(env.catalog.store, env.runtime)
+    of_broadcasts = await BroadcastRecovery(env, records, survey).run(accept_loss=accept_loss)
     term = await _fence(env, records, survey)
     await _store_logs(env, records, survey, term)
-    await _finish_broadcasts(records, survey)
     protected = await notes_of(env).protected()
     # The new term alone exceeds every leader epoch. A later repair finds it in the logs, but could
     # not know what a lost record has added to it.
@@ -164,7 +158,8 @@ async def repair_service(
 
     changed = [name for name, channel in channels.items() if channel != survey.before.get(name)]
     await in_pool(store_channel, changed, RECORDS_AT_ONCE)
-    findings = _findings(survey)
+    findings = of_broadcasts
+    findings.add(_findings(survey))
     findings.unknown += await _store_settings(records, survey)
     # These do not keep the service stopped, because only a running one can promote or delete them.
     findings.problems += [
@@ -246,15 +241,6 @@ async def _fence(env: Environment, records: StreamRecords, survey: Survey) -> in
     return term
 
 
-async def _finish_broadcasts(records: StreamRecords, survey: Survey) -> None:
-    """The logs would refuse these for ever, and all later barriers would wait for them [C25]."""
-    why = "it has finished, but its position was lost with the metadata"
-    counters = (await records.load(codec.COUNTERS)).record or Counters()
-    for key in map(codec.broadcast, finished_since(counters, survey.logs)):
-        if (record := (await records.load(key)).record) is not None:
-            await _put(records, key, without_missing(record, why))
-
-
 async def _store_logs(env: Environment, records: StreamRecords, survey: Survey, term: int) -> None:
     def with_splits(found: LayoutRecord) -> LayoutRecord:
         if found not in (survey.old_layout, survey.layout):
@@ -291,6 +277,14 @@ def _mirrors_without_source(survey: Survey) -> list[str]:
     ]
 
 
+def _without_notes(survey: Survey) -> list[str]:
+    text = (
+        f"the settings of {first_few(survey.unnoted)} other than retention, compaction and protection, "
+        "because the bucket has no note of them. Set them again with `woodpecker channel alter`"
+    )
+    return [text] if survey.unnoted else []
+
+
 def _findings(survey: Survey) -> Findings:
     mirrors = [
         f"the source of the mirrored topic {name!r}, which can therefore only be promoted or deleted"
@@ -298,7 +292,7 @@ def _findings(survey: Survey) -> Findings:
     ]
     return Findings(
         changes=[*_changes(survey), RESUME],
-        unknown=[*UNKNOWN, *mirrors],
+        unknown=[*_without_notes(survey), *mirrors],
         problems=[*survey.problems],
     )
 

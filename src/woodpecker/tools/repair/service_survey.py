@@ -23,6 +23,7 @@ from woodpecker.streaming.core.backup import repairing
 from woodpecker.streaming.core.backup.notes import SettingsNote, safe_defaults
 from woodpecker.streaming.core.backup.repairing import LogSummary
 from woodpecker.streaming.core.backup.restoring import is_within
+from woodpecker.streaming.core.backup.topic_notes import with_notes
 from woodpecker.streaming.core.channels import recovering
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import (
@@ -36,7 +37,9 @@ from woodpecker.streaming.core.records import (
 from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of, log_of
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.notes import notes_of
+from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.metadata.topic_notes import read_notes
 from woodpecker.streaming.node.upkeep import checkpoints
 
 LOGS_AT_ONCE = 4
@@ -52,6 +55,7 @@ class Survey:
         pchannels: the records of all logs, including ``new_pchannels``.
         before, channels: the stored records of all channels, and the new ones where they differ.
         generated: new names by vcid.
+        unnoted: the topics that have neither a record nor a note, and so lack some settings.
         noted: the newest note of the service's settings.
         old_defaults, defaults: the stored defaults for topics, and those that are safe [C603].
         has_nameless: whether a log of the service has come back without its name.
@@ -68,6 +72,7 @@ class Survey:
     before: dict[str, VchannelRecord] = field(default_factory=dict)
     channels: dict[str, VchannelRecord] = field(default_factory=dict)
     generated: dict[int, str] = field(default_factory=dict)
+    unnoted: list[str] = field(default_factory=list)
     noted: SettingsNote = field(default_factory=SettingsNote)
     old_defaults: TopicDefaults = field(default_factory=TopicDefaults)
     defaults: TopicDefaults = field(default_factory=TopicDefaults)
@@ -119,8 +124,25 @@ async def survey_service(env: Environment) -> Survey:
     survey.before = {
         n: channel.record for n, channel in (await records.all(codec.VCHANNELS)).items()
     }
-    _add_channels(survey)
+    await _add_channels(survey, notes.stamps)
+    _mark_own_logs(survey)
     return survey
+
+
+async def fold_of(env: Environment, survey: Survey, name: str) -> Fold:
+    """Fold a log of the survey again, because the folds are not kept."""
+    manifest = survey.manifests[name]
+    log = Log(env, manifest.name, manifest.log_id)
+    if name not in survey.checkpoints:
+        records = StreamRecords(env.catalog.store, env.runtime)
+        fold = await checkpoints.load_checkpoint(records, log, env.runtime)
+    elif refs := survey.checkpoints[name].checkpoints:
+        fold = await checkpoints.read_checkpoint(log, refs[0], env.runtime)
+    else:
+        fold = Fold()
+    tail = await acknowledged_tail(env, log.name, log.log_id)
+    await checkpoints.fold_rest(log, fold, max(tail, fold.next_seq), checkpoints.ReplayProgress())
+    return fold
 
 
 async def _under(env: Environment, prefix: str) -> AsyncIterator[Manifest]:
@@ -233,7 +255,7 @@ def _add_logs(survey: Survey) -> None:
         survey.new_pchannels.append(name)
 
 
-def _add_channels(survey: Survey) -> None:
+async def _add_channels(survey: Survey, stamps: Stamps) -> None:
     holders = holders_of(survey.layout)
     found = repairing.held_partitions(holders, survey.logs)
     survey.generated = recovering.generated_names(survey.before, found)
@@ -244,7 +266,27 @@ def _add_channels(survey: Survey) -> None:
         is_alive = record.state is not Life.DELETED
         return is_alive and log is not None and log.table.is_retired(record.vcid)
 
-    after = recovering.recovered(survey.before, found, is_gone)
+    # A running service changes a record before its note, so only old metadata yields to the notes.
+    is_old = bool(await stamps.find_problem())
+    known = {record.vcid for record in survey.before.values()}
+    wanted = found.keys() if is_old else found.keys() - known
+    noted = await read_notes(stamps.objects, wanted) if wanted else []
+    records = with_notes(survey.before, noted, found, stamps.number)
+    after = recovering.recovered(records, found, is_gone)
+    unknown = found.keys() - known - {record.vcid for _, record in noted}
+    survey.unnoted = sorted(
+        name for name, record in after.items() if not record.topic and record.vcid in unknown
+    )
     survey.channels = {
         n: record for n, record in sorted(after.items()) if record != survey.before.get(n)
     }
+
+
+def _mark_own_logs(survey: Survey) -> None:
+    """Keep other channels out of the recovered logs of a topic that has asked for its own."""
+    holders, channels = holders_of(survey.layout), survey.before | survey.channels
+    for record in channels.values():
+        name = holders.of(record.pchannel, record.vcid)
+        is_own = channels.get(record.topic, record).own_log and record.state is not Life.DELETED
+        if is_own and name in survey.new_pchannels:
+            survey.pchannels[name] = replace(survey.pchannels[name], is_own=True)

@@ -40,6 +40,7 @@ from woodpecker.tools.repair.log_holds import (
     pause_retention,
 )
 from woodpecker.tools.repair.log_plan import LogPlan, plan_log
+from woodpecker.tools.repair.open_segments import close_segments, plan_closing
 from woodpecker.tools.repair.rebuilding import Rebuilding, fence_empty_end
 from woodpecker.tools.repair.replicas import relist_for_channels, relist_snapshots
 from woodpecker.tools.repair.report import Findings
@@ -96,6 +97,7 @@ async def plan_repair(
     for manifest in current:
         findings.add(await relist_snapshots(env, manifest, dry_run=True))
     if not findings.problems:
+        findings.add(await plan_closing(env, current))
         findings.add(await relist_for_channels(env, current, dry_run=True))
     try:
         findings.add(
@@ -149,6 +151,8 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
             await (await Journals.load(env)).give_up()
         if plan.journals is not None:
             await confirm_journals(env)
+        if logs or plan.findings.changes:
+            findings.add(await close_segments(env, await all_manifests(env)))
         for manifest in await all_manifests(env):
             findings.add(await relist_snapshots(env, manifest, dry_run=False))
         findings.add(

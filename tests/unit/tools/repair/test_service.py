@@ -332,24 +332,6 @@ async def test_the_log_of_a_restored_channel_is_kept_from_the_next_restore(stage
 
 
 @on_virtual_time
-async def test_a_repair_without_a_copy_says_that_broadcasts_and_settings_are_lost():
-    async with a_store() as plain:
-        store = Service(plain.client)
-        async with store.running() as native:
-            await native.create_channel("t", attributes={"kafka.max.message.bytes": "1000"})
-            await native.broadcast(["t"], b"x", key="k")
-        await store.put_back()
-        unknown = " ".join((await store.repair()).unknown)
-        assert "Repeating one sends it again" in unknown
-        assert "limit on the size of messages" in unknown
-        async with store.running() as native:
-            await native.broadcast(["t"], b"x", key="k")
-            messages = (await native.open_channel("t")).consume("earliest", end="tail")
-            # Readers can recognize the repeat.
-            assert [message.broadcast.key async for message in messages] == ["k", "k"]
-
-
-@on_virtual_time
 async def test_a_barrier_that_old_metadata_takes_for_unfinished_holds_no_later_one_back():
     async with a_store() as plain:
         store = Service(plain.client)

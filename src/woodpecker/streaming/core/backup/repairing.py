@@ -128,12 +128,6 @@ def recovered_counters(counters: Counters, logs: Mapping[str, LogSummary]) -> Co
     )
 
 
-def finished_since(counters: Counters, logs: Mapping[str, LogSummary]) -> list[int]:
-    """Return the broadcasts that the counters list as unfinished, but a log knows to be finished."""
-    floor = max((log.broadcast_floor for log in logs.values()), default=0)
-    return [number for number in counters.unfinished if number < floor]
-
-
 def _homes(logs: Mapping[str, LogSummary], counts: range) -> int:
     """Return a number of logs under which every group is found where it is stored [C35]."""
     homes = [(group, number_of(name)) for name, log in logs.items() for group in log.homed]

@@ -198,6 +198,7 @@ def copies_of(record: BroadcastRecord) -> dict[tuple[str, int], BroadcastCopy]:
     copy = BroadcastCopy(id=record.id, payload=record.payload, type=record.type)
     if (options := record.options) is not None:
         copy = replace(copy, key=options.shown_key, properties=options.properties)
+        copy = replace(copy, remember_s=options.remember_s if options.shown_key else 0)
     if options is None or not options.partitions:
         return dict.fromkeys(missing(record), copy)
     numbers: dict[int, list[int]] = {}

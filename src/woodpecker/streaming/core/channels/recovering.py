@@ -107,13 +107,17 @@ def _new_record(partition: Found, records: Records) -> VchannelRecord:
         and number.isdecimal()
         and partition_name(name, int(number)) == partition.name
     )
+    attributes = with_mark(((PREFIX + MODE, partition.mode),) if partition.mode else ())
+    if topic is not None and is_partition:
+        is_added = 0 < topic.first_partitions <= int(number)
+        attributes += source.partition_attributes(topic.attributes, is_added=is_added)
     return VchannelRecord(
         name=partition.name,
         vcid=partition.vcid,
         pchannel=partition.pchannel,
         state=Life.ACTIVE,
         retention_age_s=partition.retention.age_s,
-        attributes=with_mark(((PREFIX + MODE, partition.mode),) if partition.mode else ()),
+        attributes=attributes,
         topic=name if is_partition else "",
         covered=1,
     )

@@ -1,0 +1,122 @@
+"""Keeps a note of each topic's record in the bucket. ``core/backup/topic_notes.py`` has the rules."""
+
+import asyncio
+from weakref import WeakValueDictionary
+
+from woodpecker.base.runtime.waves import in_pool
+from woodpecker.log.formats.records import digest_of
+from woodpecker.log.storage.creating import ensure_object
+from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.core.backup.topic_notes import NoteKey, content_of
+from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.metadata.stamps import in_time
+from woodpecker.streaming.metadata.topic_notes import NOTES_AT_ONCE, list_notes
+
+
+class TopicNotes:
+    """Follows the catalog of one coordinator. Use it on one event loop."""
+
+    def __init__(self, context: CoordinatorContext, catalog: ChannelCatalog) -> None:
+        self._records = context.records
+        self._runtime = context.runtime
+        self._stamps = context.stamps
+        self._objects = context.stamps.objects
+        self._epoch = context.epoch
+        self._catalog = catalog
+        self._notes: dict[int, set[NoteKey]] = {}
+        self._changed: dict[int, str] = {}  # the names of topics, by vcid
+        self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
+        self._is_listed = False
+        catalog.watchers.append(self._watch)
+
+    def begin(self) -> None:
+        """Take note of the loaded catalog. Without topics, no earlier note can matter."""
+        self._is_listed = not self._catalog.channels
+        for record in self._catalog.channels.values():
+            self._watch(record)
+
+    def _watch(self, record: VchannelRecord) -> None:
+        if not record.topic:
+            self._changed[record.vcid] = record.name
+
+    @property
+    def is_due(self) -> bool:
+        """Whether ``catch_up`` may have something to do."""
+        return bool(self._changed)
+
+    async def note(self, topic: VchannelRecord) -> None:
+        """Note a change that was checked against the stamps, unless the bucket is slow or down."""
+        if not (topic.topic or self._stamps.is_owing):
+            await in_time(self._write(topic.vcid, topic.name))
+
+    async def catch_up(self) -> None:
+        """Write the missing notes, and delete the outdated ones. Raises: WoodpeckerError."""
+        if not self._is_listed:
+            await self._list()
+        changed, self._changed = self._changed, {}
+        try:
+            if due := [vcid for vcid, name in changed.items() if self._differs(vcid, name)]:
+                await self._stamps.check()
+                await in_pool(lambda vcid: self._write(vcid, changed[vcid]), due, NOTES_AT_ONCE)
+                await self._delete([key for vcid in due for key in self._old(vcid, changed[vcid])])
+        except BaseException:
+            self._changed = changed | self._changed
+            raise
+
+    async def _list(self) -> None:
+        listed = await list_notes(self._objects)
+        # This proves that none of the notes is a successor's.
+        await self._catalog.confirm_all("")
+        for vcid, keys in listed.items():
+            self._notes.setdefault(vcid, set()).update(keys)
+            self._epoch = max(self._epoch, max(keys).epoch)
+            # The catalog lacks a damaged record, whose note is then the only copy.
+            if not self._records.unreadable:
+                self._changed.setdefault(vcid, "")
+        self._changed |= {
+            record.vcid: name for name, record in self._catalog.channels.items() if not record.topic
+        }
+        self._is_listed = True
+
+    def _content(self, vcid: int, name: str) -> bytes | None:
+        """Return what to note of a topic, or None if it is deleted."""
+        record = self._catalog.channels.get(name)
+        if record is None or record.vcid != vcid:
+            return None
+        return codec.encode(content_of(record), nonce="0" * 32)
+
+    def _differs(self, vcid: int, name: str) -> bool:
+        content = self._content(vcid, name)
+        wanted = [] if content is None else [digest_of(content)]
+        return [key.digest for key in self._notes.get(vcid, ())] != wanted
+
+    async def _write(self, vcid: int, name: str) -> None:
+        async with self._turns.setdefault(vcid, asyncio.Lock()):
+            content, last = self._content(vcid, name), max(self._notes.get(vcid, ()), default=None)
+            if content is None or (last is not None and last.digest == digest_of(content)):
+                return
+            number = 1 if last is None else last.number + 1
+            key = NoteKey(vcid, self._epoch, number, self._stamps.number, digest_of(content))
+            notes = self._notes.setdefault(vcid, set())
+            # A write that fails may still arrive, so its number is taken, but its content is due.
+            notes.add(unsure := key._replace(digest=""))
+            self._changed[vcid] = name
+            await ensure_object(self._objects, self._runtime, key.path, content)
+            notes.discard(unsure)
+            notes.add(key)
+
+    def _old(self, vcid: int, name: str) -> list[NoteKey]:
+        keys = sorted(self._notes.get(vcid, ()))
+        if self._content(vcid, name) is None:
+            return keys
+        return keys[:-1] if keys and keys[-1].digest else []
+
+    async def _delete(self, keys: list[NoteKey]) -> None:
+        if paths := [key.path for key in keys if key.digest]:
+            await self._objects.delete(paths)
+        for key in keys:
+            self._notes[key.vcid].discard(key)
+            if not self._notes[key.vcid]:
+                del self._notes[key.vcid]

@@ -1,0 +1,33 @@
+"""Lists and reads the notes of topics. ``core/backup/topic_notes.py`` has the rules."""
+
+from collections.abc import Container
+from contextlib import suppress
+
+from woodpecker.base.runtime.waves import in_pool
+from woodpecker.errors import Corrupt, NotFound
+from woodpecker.log.storage.base import ObjectStore
+from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.core.backup.topic_notes import PREFIX, NoteKey, by_topic
+from woodpecker.streaming.core.records import VchannelRecord
+
+NOTES_AT_ONCE = 32
+
+
+async def list_notes(objects: ObjectStore) -> dict[int, set[NoteKey]]:
+    """Return the notes of all topics, by vcid. Raises: Unavailable."""
+    return by_topic([info.key async for page in objects.list(PREFIX) for info in page])
+
+
+async def read_notes(
+    objects: ObjectStore, vcids: Container[int]
+) -> list[tuple[NoteKey, VchannelRecord]]:
+    """Return the newest note of each of these topics, if it can be read. Raises: Unavailable."""
+
+    async def read(key: NoteKey) -> tuple[NoteKey, VchannelRecord] | None:
+        with suppress(Corrupt, NotFound):
+            data, _ = await objects.get(key.path)
+            return key, codec.decode(bytes(data), VchannelRecord, where=key.path)
+        return None
+
+    newest = [max(keys) for vcid, keys in (await list_notes(objects)).items() if vcid in vcids]
+    return list(filter(None, await in_pool(read, newest, NOTES_AT_ONCE)))
