@@ -42,6 +42,7 @@ THIRD_PARTY = {
     "woodpecker.log.formats": {"xxhash", "msgspec", "cramjam"},
     "woodpecker.config": {"msgspec"},
     "woodpecker.log.storage.cloud": {"obstore"},
+    "woodpecker.log.storage.cloud_botocore": {"botocore", "obstore"},
     "woodpecker.log.metadata.etcd": {"grpc", "google"},
     "woodpecker.log.segments": {"msgspec", "xxhash"},
     "woodpecker.streaming.codec.kafka_compression": {"cramjam", "crc32c"},

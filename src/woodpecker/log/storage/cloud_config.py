@@ -182,7 +182,8 @@ def has_keys(settings: StoreSettings, env: Mapping[str, str]) -> bool:
     if settings.anonymous or any(given) or settings.scheme in SERVICES:
         return True
     if settings.scheme == "s3":
-        return bool(_keys(settings, env).access_key_id)
+        profile = _keys(settings, env)
+        return bool(profile.access_key_id or profile.for_botocore)
     return any(env.get(name) for name in _KEY_VARIABLES[settings.scheme])
 
 
@@ -226,7 +227,14 @@ def _s3(
                 f"{settings.url}: directory buckets take no kms_key_id: set the key as the bucket's default"
             )
         config |= {"server_side_encryption": "aws:kms", "sse_kms_key_id": settings.kms_key_id}
-    credentials = _s3_credentials(settings, profile) or _container_role(settings, env)
+    if profile.for_botocore:
+        from woodpecker.log.storage.cloud_botocore import keys_of  # noqa: PLC0415  optional
+
+        credentials: dict[str, Any] = {"skip_signature": False}
+        provider = keys_of(profile.for_botocore, config["region"], env)
+    else:
+        credentials = _s3_credentials(settings, profile) or _container_role(settings, env)
+        provider = _s3_provider(credentials)
     client_options = _client_options(settings, env, endpoint)
     if headers:
         client_options["default_headers"] = dict(headers)
@@ -235,7 +243,7 @@ def _s3(
         config=cast("Any", config | credentials),
         client_options=client_options,
         retry_config=retry_config,
-        credential_provider=_s3_provider(credentials),
+        credential_provider=provider,
     )
 
 

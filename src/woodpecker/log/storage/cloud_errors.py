@@ -47,6 +47,9 @@ _TOKEN_FAILED = re.compile(
     r"|Invalid AssumeRoleWithWebIdentity response"
 )
 _TOKEN_SERVICE = "the token service"  # noqa: S105  not a password
+# The SDK passes on only the text of an error of ``cloud_botocore``, which has one of these tags.
+PROFILE_FAILED, NO_KEYS_NOW = "ProfileFailed", "NoKeysNow"
+_OF_PROFILE = re.compile(rf"<({PROFILE_FAILED}|{NO_KEYS_NOW})>(.*?)</\1>")
 _STS_TRY_LATER = ("Throttling", "IDPCommunicationError", "InvalidIdentityToken")
 # S3 answers a request to the wrong region with a 301 without Location, whose status the SDK drops.
 _BARE_REDIRECT = "BareRedirect"
@@ -263,6 +266,13 @@ def _map_credentials(
     failure: Failure, settings: StoreSettings, login: Login
 ) -> WoodpeckerError | None:
     """Return the error of a request that was never sent for lack of credentials, or else None."""
+    if found := _OF_PROFILE.search(failure.text):
+        if login.is_let_in or found[1] == NO_KEYS_NOW:
+            return Unavailable(
+                f"{settings.url}: no credentials now from {found[2]}; try again later"
+            )
+        advice = "check it with `aws sts get-caller-identity`, after `aws sso login` if it has that"
+        return StoreRefused(f"{settings.url}: no credentials from {found[2]}; {advice}")
     issuer = _issuer_that_failed(failure, settings, has_keys=login.has_keys)
     if not issuer:
         return None

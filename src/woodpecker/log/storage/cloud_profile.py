@@ -1,9 +1,16 @@
-"""Reads keys, region and endpoint from the shared AWS files, which obstore does not read."""
+"""Reads keys, region and endpoint from the shared AWS files, which obstore does not read.
+
+botocore is optional and slow to import, so it gets only the profiles without static keys.
+"""
 
 import configparser
 import os
+import re
+import shlex
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import field
+from importlib.util import find_spec
 from pathlib import Path
 
 from woodpecker.base.host.home import home_of
@@ -24,8 +31,13 @@ _Sections = Mapping[str, Mapping[str, str]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AwsProfile:
-    """A profile's static keys, which are empty if it has none."""
+    """A profile's static keys, which are empty if it has none.
 
+    Attributes:
+        for_botocore: the profile's name, if botocore must get its keys.
+    """
+
+    for_botocore: str = ""
     access_key_id: str = ""
     secret_access_key: str = field(default="", repr=False)
     session_token: str = field(default="", repr=False)
@@ -44,14 +56,14 @@ def read_profile(profile: str, env: Mapping[str, str]) -> AwsProfile:
 
     Raises:
         InvalidRequest: a file is unreadable, a profile that was asked for by name is missing, or
-            the profile gets its keys in a way that is not followed.
+            the profile needs botocore or a code from a person, and cannot have that.
     """
     wanted = _wanted(profile, env)
     name = wanted or "default"
     credentials = _sections(_CREDENTIALS, env)
     values = _values(name, _sections(_CONFIG, env), credentials)
     if wanted and not values:
-        config_file, credentials_file = _path(_CONFIG, env), _path(_CREDENTIALS, env)
+        config_file, credentials_file = files_of(env)
         raise InvalidRequest(
             f"AWS profile {name!r} is neither in {credentials_file} nor in {config_file}"
         )
@@ -59,15 +71,29 @@ def read_profile(profile: str, env: Mapping[str, str]) -> AwsProfile:
     has_first_keys = credentials.get(name, {}).get("aws_access_key_id")
     rivals = _BEFORE_KEYS if has_first_keys else (*_BEFORE_KEYS, *_AFTER_KEYS)
     if setting := next((rival for rival in rivals if values.get(rival)), None):
-        raise InvalidRequest(
-            f"AWS profile {name!r} has {setting}, which is not followed, so requests would use "
-            f"another identity: {_ADVICE}, or select a profile without it"
-        )
+        if values.get("mfa_serial"):
+            raise InvalidRequest(f"AWS profile {name!r} asks for an MFA code: {_ADVICE}")
+        if not has_botocore():
+            raise InvalidRequest(
+                f"AWS profile {name!r} has {setting}, which needs botocore: run `pip install "
+                f"botocore`, {_ADVICE}, or select another profile"
+            )
+        return AwsProfile(for_botocore=name)
     return AwsProfile(
         access_key_id=key_id,
         secret_access_key=values.get("aws_secret_access_key", ""),
         session_token=values.get("aws_session_token", ""),
     )
+
+
+def has_botocore() -> bool:
+    """Return whether botocore is installed, without importing it."""
+    return find_spec("botocore") is not None
+
+
+def files_of(env: Mapping[str, str]) -> tuple[Path, Path]:
+    """Return the paths of the config file and of the credentials file."""
+    return _path(_CONFIG, env), _path(_CREDENTIALS, env)
 
 
 def read_location(profile: str, env: Mapping[str, str]) -> AwsLocation:
@@ -100,12 +126,26 @@ def _wanted(profile: str, env: Mapping[str, str]) -> str:
 
 
 def _path(variable: str, env: Mapping[str, str]) -> Path:
-    return Path(env.get(variable) or (home_of(env) or Path("/")) / ".aws" / _USUAL_NAMES[variable])
+    """AWS's own tools expand variables and ``~``, which a unit file or an env file does not."""
+    home = home_of(env) or Path("/")
+    if not env.get(variable):
+        return home / ".aws" / _USUAL_NAMES[variable]
+    text = re.sub(r"\$\{?(\w+)\}?", lambda name: env.get(name[1], name[0]), env[variable])
+    return home / text[2:] if text.startswith("~/") else Path(os.path.expanduser(text))  # noqa: PTH111  never raises
 
 
 def _values(name: str, config: _Sections, credentials: _Sections) -> dict[str, str]:
-    section = "default" if name == "default" else f"profile {name}"
-    return {**config.get(section, {}), **credentials.get(name, {})}
+    """As in AWS's own tools, the last section of the config file that names the profile counts."""
+    own = [values for section, values in config.items() if _profile_in(section) == name]
+    return {**(own[-1] if own else {}), **credentials.get(name, {})}
+
+
+def _profile_in(section: str) -> str | None:
+    with suppress(ValueError):
+        match shlex.split(section):
+            case ["profile", name] | ["default" as name]:
+                return name
+    return None
 
 
 def _sections(variable: str, env: Mapping[str, str]) -> _Sections:
@@ -115,12 +155,14 @@ def _sections(variable: str, env: Mapping[str, str]) -> _Sections:
     try:
         parser.read_string(decode_text(read_small(path, str(path), 16), str(path)))
     except FileNotFoundError, NotADirectoryError:
-        return {}
+        if not env.get(variable):
+            return {}
+        reason = "it does not exist"
     except OSError as error:
         # Services often run with a home that they cannot enter, and which holds nothing of theirs.
         if not (env.get(variable) or os.path.lexists(path.parent)):
             return {}
-        reason = error.strerror
+        reason = str(error.strerror)
     except configparser.Error as error:
         # The parser's own text quotes the line, which may hold a secret.
         line = getattr(error, "lineno", None) or getattr(error, "errors", [("?",)])[0][0]

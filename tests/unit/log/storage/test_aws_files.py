@@ -5,6 +5,7 @@ from tests.unit.log.storage.answers_kit import MD5, Answer, serving
 
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.storage import cloud_profile
 from woodpecker.log.storage.cloud import CloudObjectStore
 from woodpecker.log.storage.cloud_config import open_store, sorts_listings, store_address
 from woodpecker.log.storage.url import parse_store_url
@@ -20,9 +21,11 @@ SERVICES = (
 
 @pytest.fixture
 def files(tmp_path, monkeypatch):
-    """Return a function that writes the default profile, and returns an environment with it."""
+    """Hide botocore, and return a function that writes the default profile and its environment."""
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION", "AWS_ENDPOINT_URL"):
         monkeypatch.delenv(name, raising=False)
+
+    monkeypatch.setattr(cloud_profile, "has_botocore", lambda: False)
 
     def write(text, encoding="utf-8", **env):
         (tmp_path / "config").write_text(f"[default]\n{text}\n", encoding=encoding)
@@ -86,8 +89,24 @@ def test_a_profile_may_give_only_a_region(files):
 @pytest.mark.parametrize("setting", ["role_arn", "credential_process", "sso_session"])
 def test_an_identity_that_is_not_followed_is_refused(files, setting, keys):
     assert config(files(f"{keys}{setting}=x", **ENV_KEYS))["access_key_id"] == "a"
-    with pytest.raises(InvalidRequest, match=f"{setting}, which is not followed"):
+    with pytest.raises(InvalidRequest, match=f"{setting}, which needs botocore"):
         config(files(f"{keys}{setting}=x"))
+
+
+@pytest.mark.parametrize("section", ["profile default", 'profile  "default"'])
+def test_the_default_profile_has_other_spellings(files, section):
+    assert config(files(f"[{section}]\n{KEYS}"))["access_key_id"] == "base"
+    with pytest.raises(InvalidRequest, match="role_arn"):
+        config(files(f"[{section}]\nrole_arn=x"))
+
+
+@pytest.mark.parametrize("path", ["~/keys", "$HOME/keys", "${HOME}/keys"])
+def test_a_named_file_is_found_as_aws_finds_it_or_refused(files, tmp_path, path):
+    env = files("", AWS_SHARED_CREDENTIALS_FILE=path)
+    with pytest.raises(InvalidRequest, match="does not exist"):
+        config(env)
+    (tmp_path / "keys").write_text(f"[default]\n{KEYS}")
+    assert config(env)["access_key_id"] == "base"
 
 
 def test_the_credentials_file_outranks_a_process_but_not_a_role(files, tmp_path):

@@ -157,9 +157,10 @@ def test_profiles(home):
     assert "defsecret" not in repr(read_profile("", home))
 
 
-def test_profiles_that_cannot_be_used_say_why(home):
+def test_profiles_that_cannot_be_used_say_why(home, monkeypatch):
     with pytest.raises(InvalidRequest, match="'nobody' is neither in"):
         read_profile("nobody", home)
+    monkeypatch.setattr("woodpecker.log.storage.cloud_profile.has_botocore", lambda: False)
     with pytest.raises(InvalidRequest, match="export-credentials"):
         read_profile("sso", home)
 

@@ -21,6 +21,7 @@ def home(tmp_path, monkeypatch):
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_PROFILE"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(cloud_session, "RENEW_PAUSE_MS", 0.0)
+    (tmp_path / "keys").touch()
     return tmp_path
 
 
