@@ -55,7 +55,12 @@ EXAMPLES = {
     "unit/tools/mirror/test_token_logins.py::test_the_manuals_files_are_read": "mirror-sources",
 }
 # The changelog's upgrade steps, as replacements in that tree: the file, the old text and the new.
-UPGRADE_STEPS = []
+UPGRADE_STEPS = [
+    # A restored store with users waits for their confirmation.
+    ("tests/docs/test_cluster.py", r"\n{restore}", r"\n{restore.strip()} --confirm-users"),
+    # A change that makes messages expire asks.
+    ("docs/guides/slow.md", "--retention-bytes 10MB", "--retention-bytes 10MB --yes"),
+]
 
 
 @pytest.fixture(scope="module")
