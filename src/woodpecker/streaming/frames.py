@@ -471,7 +471,7 @@ class NodeStatus:
 class WatchStatus:
     """Coordinator, first on Manager.Status; then with what the other nodes make of quotas, while there is any.
 
-    ``agreed_us``: the time that most members agree on, sent while the node's ticks are behind its clock.
+    ``agreed_us``: the time that most members agree on, sent while the node's clock is wrong, or its ticks are behind it.
     """
 
     epoch: int

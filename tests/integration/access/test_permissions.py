@@ -162,6 +162,10 @@ open_shared = of_channel(work_frames.OpenShared, name="s", start=Start(form=Star
 open_cursor = of_channel(requests.OpenCursor, cursor="c", start=Start(form=StartForm.EARLIEST))
 
 
+def align_ticks(service):
+    return requests.AlignTicks(name=TOPIC, vcid=service.channel.vcid)
+
+
 def scope_subscription(service):
     return requests.ScopeSubscription(name=TOPIC, vcid=service.channel.vcid, subscription="c")
 
@@ -357,6 +361,7 @@ GRPC = {
     "GetReadPoint": (ANY_GRANT, unary(of_channel(requests.GetReadPoint))),
     "GetReadPoints": (ANY_GRANT, unary(read_points, lambda reply: bool(reply.points))),
     "DescribeTransaction": (ANY_USER, fixed(requests.DescribeTransaction(**TRANSACTION))),
+    "AlignTicks": (READ, unary(align_ticks)),
     "ScopeSubscription": (READ, unary(scope_subscription)),
     "OpenCursor": (READ, unary(open_cursor)),
     "CommitCursor": (READ, unary(commit_cursor)),

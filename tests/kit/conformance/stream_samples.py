@@ -649,6 +649,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         ),
         _CHANNEL,
     ),
+    (requests.AlignTicks(name="orders", vcid=5), requests.Done()),
     (requests.ScopeSubscription(name="orders", vcid=5, subscription="s", is_single=True), _CHANNEL),
     (
         requests.Locate(names=["orders", "x"], cached=True),

@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 from unittest.mock import patch
 
+from tests.kit.sim.limits import changed
 from tests.kit.sim.nemesis import JUMP_US, Nemesis
 from tests.kit.sim.result import Result, complaint_text
 from tests.kit.sim.world import Machine
@@ -29,6 +30,7 @@ from tests.kit.stream_sim.town import (
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.core.read import marks
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.node.read import runs
 from woodpecker.streaming.node.upkeep import retention
 from woodpecker.streaming.requests import Drain
 from woodpecker.testing.sim.loop import run_after, simulated_loop
@@ -51,6 +53,7 @@ def run_course(
 ) -> Result:
     """Run the course that ``make`` returns. ``write`` gets the trace, line by line."""
     result = Result(seed=seed)
+    ample_bytes = plan.settings.budget_bytes
     draw_budget(seed, plan)
     began_s = time.process_time()
     rng = random.Random(f"stream loop {seed}") if plan.interleave else None
@@ -58,6 +61,8 @@ def run_course(
         simulated_loop(rng) as loop,
         patch.object(retention, "EVERY_MS", TRIM_MS),
         patch.multiple(marks, APART_BYTES=MARK_BYTES, LAST_BATCHES=3),
+        # No seed writes enough for many runs of the usual size.
+        changed([(runs, "LEAST_RUN_BYTES", 1)], when=plan.settings.budget_bytes == ample_bytes),
     ):
         trace = None if write is None else Trace(loop.time, write)
         town = Town(loop, seed, plan, trace)

@@ -26,12 +26,13 @@ from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Weather
 
 
-def run_cluster(scenario, *, members=3, seed=0, timeout_s=600, **settings):
+def run_cluster(scenario, *, members=3, seed=0, timeout_s=600, clock_error_us=0, **settings):
     """Start member n0 of at most ``members``, and return the result of ``scenario(cluster)``."""
 
     async def run():
         cluster = GrowingCluster(members, seed, replace(SETTINGS, **settings))
         async with asyncio.timeout(timeout_s):
+            cluster.start("n0", clock_error_us=clock_error_us)
             await cluster.grow(1)
             result = await scenario(cluster)
         assert not cluster.town.failures + loop.complaints
@@ -74,10 +75,14 @@ class GrowingCluster:
         """Start or restart the first ``count`` members, or all, and wait until the logs are led."""
         for name in self.town.addresses[:count]:
             if name not in self.machines or self.machines[name].has_ended:
-                machine = self.machines[name] = self._new_machine(name)
-                machine.task = machine.process.start(serve(self.town, machine, name), "main")
+                self.start(name)
         self.client = self.client or await self.connect()
         await self.settle()
+
+    def start(self, name, *, clock_error_us=0):
+        machine = self.machines[name] = self._new_machine(name)
+        machine.runtime.clock_error_us = clock_error_us
+        machine.task = machine.process.start(serve(self.town, machine, name), "main")
 
     def kill(self, name):
         self.machines[name].kill()

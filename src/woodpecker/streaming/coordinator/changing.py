@@ -41,7 +41,13 @@ from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, mar
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.requests import AppendControl, ChangeChannel, ScopeSubscription
+from woodpecker.streaming.requests import (
+    AlignTicks,
+    AppendControl,
+    ChangeChannel,
+    Done,
+    ScopeSubscription,
+)
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 
 TURN_WAIT_S = 1.0
@@ -147,6 +153,12 @@ class Changes:
             return (await self._catalog.change(request.name, decide)).record
         finally:
             turn.release()
+
+    async def align(self, request: AlignTicks) -> Done:
+        """Let the replicas of a channel that has grown go on [C1702]. Raises: Refused, Unavailable."""
+        parts = await self._all_partitions(request.name, request.vcid)
+        await align_ticks(self._owners, map(self._owners.holder, parts), force=True)
+        return Done()
 
     async def promote(self, request: PromoteMirror) -> VchannelRecord:
         """Make all partitions of a mirror writable, and then remove its source from its record.

@@ -53,6 +53,7 @@ from woodpecker.streaming.metadata.catalog_copy import as_channel
 from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.requests import (
+    AlignTicks,
     AppendControl,
     ChangeChannel,
     Channel,
@@ -430,6 +431,10 @@ class ChannelManager:
     async def scope(self, request: ScopeSubscription) -> Channel:
         """Note which partitions a subscription is for. Raises: as ``Changes.scope``."""
         return await self._noted(await self._changes.scope(request))
+
+    async def align_ticks(self, request: AlignTicks) -> Done:
+        """Make the ticks of a channel's logs agree. Raises: as ``Changes.align``."""
+        return await self._changes.align(request)
 
     async def promote(self, request: PromoteMirror) -> Channel:
         """Make a mirrored topic writable. Raises: as ``Changes.promote``."""

@@ -29,15 +29,20 @@ async def check_queues(owners: Owners, topic: VchannelRecord) -> None:
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
 
 
-async def align_ticks(owners: Owners, logs: Iterable[str]) -> None:
+async def align_ticks(owners: Owners, logs: Iterable[str], *, force: bool = False) -> None:
     """Make the logs' ticks agree, before added partitions move keys between them [C882].
 
     Their clocks move forward to the highest. A leader that cannot do it is left out.
+
+    Args:
+        force: move them further than a crash could, because a replica is waiting [C1702].
     """
 
     async def ask(tick: int, log: str) -> int:
         def make(term: int) -> AppendControl:
-            return AppendControl(pchannel=log, term=term, kind=ALIGN_TICKS, vcid=0, tick=tick)
+            return AppendControl(
+                pchannel=log, term=term, kind=ALIGN_TICKS, vcid=0, tick=tick, force=force
+            )
 
         try:
             return (await owners.call(log, make, patience_ms=PATIENCE_MS)).position.tick

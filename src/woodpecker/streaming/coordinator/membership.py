@@ -28,6 +28,7 @@ from woodpecker.streaming.core.cluster.workers import following_member
 from woodpecker.streaming.core.memory import MemoryReport
 from woodpecker.streaming.core.records import NodeRecord, Owner
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.write.ticks import AGREED_WITHIN_US
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus, WatchStatus
 
 LOOK_MS = 1_000.0
@@ -370,10 +371,13 @@ class Membership:
         )
 
     def _agreed_us(self, node: str) -> int:
-        """The time that most members agree on, if the node's ticks lag behind its clock [C47]; else 0."""
-        if all(status.ticks_ahead_min >= 0 for status in self._statuses.get(node, {}).values()):
+        """Return the time that most members agree on if the node needs it [C47, C1701], or else 0."""
+        usual_off_us = self.fleet.usual_clock_off_us(self._runtime.monotonic_ms())
+        is_right = abs(self.fleet.nodes[node].clock_off_us - usual_off_us) <= AGREED_WITHIN_US
+        statuses = self._statuses.get(node, {}).values()
+        if is_right and all(status.ticks_ahead_min >= 0 for status in statuses):
             return 0
-        return self._runtime.now_us() + self.fleet.usual_clock_off_us(self._runtime.monotonic_ms())
+        return self._runtime.now_us() + usual_off_us
 
     def _others(self, node: str) -> Sequence[QuotaUsage]:
         """What the nodes beside this one make of each quota."""

@@ -131,6 +131,7 @@ class CoordinatorTerm:
             requests.ChangeChannel: self.channels.change,
             requests.DeleteChannel: self.channels.delete,
             requests.ScopeSubscription: self.channels.scope,
+            requests.AlignTicks: self.channels.align_ticks,
             CheckMode: self.channels.modes.check,
             BeginRestore: self.channels.begin_restore,
             FinishRestore: self._finish_restore,

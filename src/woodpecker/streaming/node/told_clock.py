@@ -4,7 +4,9 @@ from woodpecker.base.runtime.runtime import Runtime
 
 MOST_JUMP_US = 60_000_000  # a larger step between two readings counts as a jump
 SETTLED_US = 5_000_000  # the time that coordinators need to learn of a jump
-AGREED_FOR_US = 5_000_000  # how long the agreed time is valid; it is resent each second if needed
+AGREED_FOR_US = (
+    5_000_000  # how long the agreed time is valid; it is resent each second while needed
+)
 
 
 class ToldClock:
@@ -57,3 +59,13 @@ class ToldClock:
             return None
         passed_us = int(self._runtime.monotonic_ms() * 1000) - self._agreed[1]
         return self._agreed[0] + passed_us if passed_us <= AGREED_FOR_US else None
+
+    @property
+    def usual_us(self) -> int:
+        """The agreed time if there is one, and otherwise that of this node."""
+        return self._runtime.now_us() if (agreed_us := self.agreed_us) is None else agreed_us
+
+    @property
+    def cautious_us(self) -> int:
+        """The earlier of the two, at which a term may begin, since ticks never go back [C1701]."""
+        return min(self._runtime.now_us(), self.usual_us)

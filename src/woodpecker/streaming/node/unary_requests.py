@@ -138,6 +138,12 @@ async def committed(
     )
 
 
+def _aligned_tick(leader: PchannelLeader, request: requests.AppendControl) -> int:
+    if request.force:
+        return leader.sequencer.follow_clock(request.tick, leader.context.clock.usual_us)
+    return leader.sequencer.align_clock(request.tick)
+
+
 async def append_control(
     leader: PchannelLeader, request: requests.AppendControl
 ) -> requests.ControlWritten:
@@ -159,8 +165,7 @@ async def append_control(
             raise Refused(refusal)
         return requests.ControlWritten(position=leader.position)
     if request.kind == ALIGN_TICKS:
-        tick = leader.sequencer.align_clock(request.tick)
-        return requests.ControlWritten(position=Position(-1, tick=tick))
+        return requests.ControlWritten(position=Position(-1, tick=_aligned_tick(leader, request)))
     leader.check_serving()
     if request.kind == "broadcasts":
         return await _append_broadcasts(leader, request)

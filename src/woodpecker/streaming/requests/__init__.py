@@ -17,6 +17,7 @@ from woodpecker.streaming.requests.broadcasts import (
 )
 from woodpecker.streaming.requests.cluster import (
     AddPchannels,
+    AlignTicks,
     Assign,
     CatalogChanges,
     ChangeChannel,
@@ -84,6 +85,7 @@ from woodpecker.streaming.requests.queues import (
 
 __all__ = [
     "AddPchannels",
+    "AlignTicks",
     "AppendControl",
     "Assign",
     "Broadcast",

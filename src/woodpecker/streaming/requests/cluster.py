@@ -58,6 +58,15 @@ class Locate(Request["Channels"]):
     cached: bool = False
 
 
+@declare(Service.COORDINATOR, needs=Action.READ, channel="name")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AlignTicks(Request[Done]):
+    """Moves the tick clocks of the channel's logs forward to the highest of them [C1702]."""
+
+    name: str
+    vcid: int
+
+
 @declare(
     Service.COORDINATOR,
     needs=(Action.READ, Action.USE_SUBSCRIPTION),

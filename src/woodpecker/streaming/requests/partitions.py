@@ -236,6 +236,7 @@ class AppendControl(Request["ControlWritten"]):
     The kind vc-grow cuts the channel for the number ``partitions``.
     The kind check-quota writes nothing, and is refused if a quota forbids writing to the channel now.
     The kind align-ticks writes nothing. It moves the tick clock forward to ``tick``, and returns its reading.
+    Without ``force``, it moves it only as far as a crash could.
     """
 
     pchannel: str

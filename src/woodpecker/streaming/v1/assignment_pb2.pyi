@@ -125,6 +125,14 @@ class ScopeSubscriptionRequest(_message.Message):
     completes: bool
     def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., subscription: _Optional[str] = ..., is_single: bool = ..., completes: bool = ...) -> None: ...
 
+class AlignTicksRequest(_message.Message):
+    __slots__ = ("name", "vcid")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    vcid: int
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
+
 class Attribute(_message.Message):
     __slots__ = ("name", "value")
     NAME_FIELD_NUMBER: _ClassVar[int]

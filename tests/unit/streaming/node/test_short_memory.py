@@ -12,6 +12,7 @@ from woodpecker.streaming.core.memory import STALL_MS
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.memory import Reservation
 from woodpecker.streaming.node.read.consumer import ServedConsumer
+from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.stalls import CHECK_MS
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -101,3 +102,18 @@ async def test_credit_that_arrives_together_with_the_last_check_is_used():
         async with asyncio.timeout(60):
             assert await slow.until(len(PAYLOADS)) == PAYLOADS
         await slow.close()
+
+
+@on_virtual_time
+async def test_a_reader_gets_many_blocks_for_each_turn_however_small_the_budget(monkeypatch):
+    """With one block for each turn, lagging readers were slower than a single producer."""
+    read = create_autospec(Runs._read, side_effect=Runs._read)
+    monkeypatch.setattr(Runs, "_read", read)
+    async with one_node(budget_bytes=4_000) as (cluster, member):
+        producing = await produce(cluster, member)
+        for number in range(60):
+            await producing.put(b"%d" % number)
+        reader = await consume(cluster, member)
+        assert await reader.until(60) == [b"%d" % number for number in range(60)]
+        assert 1 <= read.call_count <= 3
+        await reader.close()

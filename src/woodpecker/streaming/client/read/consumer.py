@@ -88,6 +88,7 @@ class Consumer:
         origin: that of its positions.
         cuts: where added partitions have cut its partition.
         tail: the newest position known of the channel's end.
+        signalled: the tick of the newest signal that has arrived, or -1.
         is_on: subscribed on the present stream. has_started: and the owner has said where it begins.
         may_have_gap: messages from the tick at which it starts may have been removed.
         error: why it has ended. is_over: the end bound is reached, or there is an error.
@@ -103,6 +104,7 @@ class Consumer:
         self.blocked_part: Delivery | None = None
         self.next: Boundary | None = None
         self.tail: Boundary | None = None
+        self.signalled = -1
         self.first: Boundary | None = None
         self.has_begun = asyncio.Event()
         self.origin = asked.origin
@@ -240,7 +242,7 @@ class Consumer:
             self.tail = reached
         signal = None
         if self._asked.ticks:
-            signal = TickSignal(frame.tick)
+            signal, self.signalled = TickSignal(frame.tick), frame.tick
             signal.position = max(reached, self.next or reached).of(self.origin)
         self._reach(reached, signal)
 

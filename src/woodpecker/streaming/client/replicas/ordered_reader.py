@@ -20,6 +20,7 @@ from woodpecker.streaming.client.read.bounds import start_at, stop_at
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.read.joins import Joins
+from woodpecker.streaming.client.replicas.skew import SkewWatch
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.channels.growth import count_at, last_count, may_hand_out
 from woodpecker.streaming.core.read import replica_order
@@ -247,6 +248,8 @@ class OrderedReader:
         self._scope = Scope(env.runtime)
         self._hurrying: asyncio.Task[None] | None = None
         self._asking: asyncio.Task[None] | None = None
+        self._skew = SkewWatch(env, layout.first)
+        self._aligning: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
         self._error: WoodpeckerError | None = None
         self._open_added()
@@ -522,6 +525,10 @@ class OrderedReader:
                 self._hurrying.cancel()
             if tick is not None:
                 self._hurrying = self._scope.loop(partial(self._ask_ticks, tick), "ask for ticks")
+        is_free = self._aligning is None or self._aligning.done()
+        consumers = (part.deliveries.consumer for part in self._parts)
+        if tick is not None and is_free and self._skew.is_due(consumers):
+            self._aligning = self._scope.background(self._skew.align(), "align ticks")
 
     async def _ask_ticks(self, tick: int) -> None:
         pause_ms = HURRY_FIRST_MS

@@ -21,6 +21,11 @@ and grants of anonymous producers are never stored, so they need rules:
 - The tick clock runs a fifth slower until the lead is gone.
 - [C882] When partitions are added, keys move between logs. So the coordinator first gives these logs
   the highest of their leads, up to one step. Leads shrink at the same rate, so they then stay equal.
+- [C1701] A member whose clock differs from the time that most members agree on is told that time.
+  Its terms then begin no later than that, and its tick clocks are slewed towards it.
+- [C1702] A replica that merges by ticks would lag by the difference between its logs' tick clocks.
+  It asks the coordinator, which moves all of them forward to the highest, however far that is. The
+  order of a replica still depends only on stored ticks, and no client can choose the time.
 """
 
 from dataclasses import replace
@@ -38,6 +43,7 @@ MOST_CRASH_LEAD_US = 120_000_000  # leaders up to version 0.5.0 store limits a m
 FAR_US = 60_000_000  # a tick clock further from the wall clock than this is reported
 LASTING_US = 10_000_000  # how long it must stay that far behind before it jumps forward
 GRACE_US = 3_600_000_000  # how long after a jump nothing is deleted because of it
+AGREED_WITHIN_US = 2_000_000  # a member whose clock is further off is told the agreed time
 MOST_LEAD_US = 1_000_000  # if ticks are further ahead of the clock, writes wait for it
 
 
@@ -125,18 +131,29 @@ class OwnerClock:
             agreed_us: the time that most members agree on, or None if no coordinator has reported
                 it.
         """
-        ticking = self.ticking.slewed(monotonic_us, wall_us)
+        ticking = self.ticking.slewed(monotonic_us, wall_us if agreed_us is None else agreed_us)
         behind_us = 0 if agreed_us is None else min(wall_us, agreed_us) - ticking.at_us
         if behind_us <= FAR_US:
             return replace(self, ticking=ticking, behind_since_us=None)
         since_us = monotonic_us if self.behind_since_us is None else self.behind_since_us
         if monotonic_us - since_us < LASTING_US:
             return replace(self, ticking=ticking, behind_since_us=since_us)
-        return OwnerClock(
-            ticking=replace(ticking, at_us=ticking.at_us + behind_us),
-            jumped_us=self._recent_jumps_us(monotonic_us) + behind_us,
-            grace_until_us=monotonic_us + GRACE_US,
-        )
+        ticking = replace(ticking, at_us=ticking.at_us + behind_us)
+        return self._jumped(ticking, behind_us, monotonic_us)
+
+    def following(self, tick: int, monotonic_us: int, *, usual_us: int) -> OwnerClock:
+        """Return the clock, moved forward to the reading of another log's [C1702].
+
+        Args:
+            usual_us: the time towards which it is slewed.
+        """
+        behind_us = tick - self.ticking.read(monotonic_us)
+        if behind_us <= 0:
+            return self
+        ticking = TickClock.of_term(tick, monotonic_us=monotonic_us, wall_us=usual_us)
+        if behind_us <= FAR_US:
+            return replace(self, ticking=ticking)
+        return self._jumped(ticking, behind_us, monotonic_us)
 
     def for_ages(self, monotonic_us: int, wall_us: int) -> int:
         """Return the time by which messages expire [C48].
@@ -144,6 +161,13 @@ class OwnerClock:
         A jump counts only after an hour, which leaves time to correct a wrong clock.
         """
         return min(wall_us, self.ticking.read(monotonic_us) - self._recent_jumps_us(monotonic_us))
+
+    def _jumped(self, ticking: TickClock, by_us: int, monotonic_us: int) -> OwnerClock:
+        return OwnerClock(
+            ticking=ticking,
+            jumped_us=self._recent_jumps_us(monotonic_us) + by_us,
+            grace_until_us=monotonic_us + GRACE_US,
+        )
 
     def _recent_jumps_us(self, monotonic_us: int) -> int:
         return self.jumped_us if monotonic_us < self.grace_until_us else 0

@@ -22,6 +22,8 @@ from woodpecker.streaming.node.read.tail import TailBudget
 RUN_BYTES = 2 << 20
 # A run that the caches cannot keep would be read again for each small fetch from it.
 FEWEST_CACHED_RUNS = 4
+# Each run can cost several round trips, so with smaller ones a reader is slower than a producer.
+LEAST_RUN_BYTES = 256 << 10
 CACHE_BYTES = 32 << 20  # the share of the node's budget that one log's runs may use
 PIECE_OVERHEAD_BYTES = 1_000  # the measured cost of a log batch beyond its entries
 BLOCK_OVERHEAD_BYTES = 1_500  # the same for a block, which in a slow log has a single batch
@@ -253,7 +255,8 @@ class Runs:
         reader = self._readers.pop(seq, None) or self._log.read_batches(seq)
         pieces: list[LogBatch] = []
         end, size = seq, 0
-        most_bytes = min(RUN_BYTES, self._budget.room_bytes // FEWEST_CACHED_RUNS + 1)
+        fitting_bytes = self._budget.room_bytes // FEWEST_CACHED_RUNS
+        most_bytes = min(RUN_BYTES, max(LEAST_RUN_BYTES, fitting_bytes))
         try:
             while end < visible and size < most_bytes:
                 batch = await anext(reader)
