@@ -136,9 +136,9 @@ def test_a_partition_waits_only_for_one_that_is_close_and_not_forever(monkeypatc
 def test_the_first_fetch_reads_no_record_of_its_partitions(monkeypatch):
     load, paths = StreamRecords.load, []
 
-    async def counted(records, key):
+    async def counted(records, key, *more, **options):
         paths.append(key.path)
-        return await load(records, key)
+        return await load(records, key, *more, **options)
 
     async def work(_bucket, client, ends):
         monkeypatch.setattr(StreamRecords, "load", counted)
