@@ -33,7 +33,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
 .PHONY: test-areas test-release kafka-jars lint-macos demo-macos test-newest-short test-times
-.PHONY: servers installed sim hunt mutants kill-short kill counts check lint proto openapi reference docs figures manifests screenshots format clean
+.PHONY: servers installed kill-tools sim hunt mutants kill-short kill counts check lint proto openapi reference docs figures manifests screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
 
@@ -146,6 +146,8 @@ kafka-jars: $(DEV)
 	@$(BIN)/python -m tests.kafka.jars
 
 installed: $(DEV)
+
+kill-tools: $(KILL_TOOLS)
 
 sim: $(DEV)
 	@$(BIN)/python -m tests.simulation --jobs $(CORES)
