@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NoReturn, Self
 from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.facade import Handle, Shown, mirror
 from woodpecker.blocking.iterators import Taking, Walk, call_or_undo
-from woodpecker.blocking.runner import NEEDS_ASYNCIO, run_in_threads
+from woodpecker.blocking.runner import NEEDS_ASYNCIO, Runs, run_in_threads
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.queues import shared
@@ -126,6 +126,7 @@ class SharedSubscription(Shown, Handle, Taking[SharedMessage]):
     def __init__(self, inner: shared.SharedSubscription, portal: Portal) -> None:
         super().__init__(portal, inner._take)
         self._inner = inner
+        self._runs = Runs()
 
     @property
     def name(self) -> str:
@@ -176,12 +177,13 @@ class SharedSubscription(Shown, Handle, Taking[SharedMessage]):
         plan = Plan(function, concurrency, timeout_s=timeout_s)
         if inspect.iscoroutinefunction(function):
             raise InvalidRequest(NEEDS_ASYNCIO)
-        runner = portal.call(inner._start_runner(retry_delay_s, max_retry_delay_s))
-        try:
-            run_in_threads(portal, runner, self, plan.function, plan.concurrency)
-        finally:
-            portal.call(inner._end_runner(runner))
-        self.flush()
+        with self._runs.running():
+            runner = portal.call(inner._start_runner(retry_delay_s, max_retry_delay_s))
+            try:
+                run_in_threads(portal, runner, self, plan.function, plan.concurrency)
+            finally:
+                portal.call(inner._end_runner(runner))
+            self.flush()
 
     def stop(self) -> None:
         """Take no more messages, and let the running jobs finish. It is safe in a signal handler."""
@@ -212,9 +214,16 @@ class SharedSubscription(Shown, Handle, Taking[SharedMessage]):
     flush = mirror(shared.SharedSubscription.flush)
 
     def close(self) -> None:
-        """Wait until the acknowledgements are durable, and hand back all unfinished messages."""
+        """Wait until the acknowledgements are durable, and hand back all unfinished messages.
+
+        If another thread is in ``run``, the call first stops that and waits for its jobs.
+        """
         error = sys.exception()
-        self._portal.close_handle(lambda: self._inner._close_after(error))
+        try:
+            if self._portal.is_open and not self._portal.is_inside:
+                self._runs.end(self.stop)
+        finally:
+            self._portal.close_handle(lambda: self._inner._close_after(error))
 
 
 def blocking_subscription(

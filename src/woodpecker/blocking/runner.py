@@ -1,8 +1,10 @@
 """Runs the jobs of the blocking ``SharedSubscription.run`` outside the client's own thread."""
 
 import contextvars
+import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor, as_completed
+from contextlib import contextmanager
 from functools import partial
 
 from woodpecker.base.runtime.portal import Portal
@@ -16,6 +18,36 @@ NEEDS_ASYNCIO = (
     "the blocking run() cannot await a job: pass a plain function, or connect with "
     "woodpecker.streaming.connect and await run()"
 )
+
+
+_is_in_run = contextvars.ContextVar("whether a blocking run has called this code", default=False)
+
+
+class Runs:
+    """The calls of ``run`` of one subscription, for which its ``close`` waits."""
+
+    def __init__(self) -> None:
+        self._running: list[threading.Lock] = []
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Count the block as a call of ``run``."""
+        token = _is_in_run.set(True)
+        with (lock := threading.Lock()):
+            try:
+                self._running.append(lock)
+                yield
+            finally:
+                _is_in_run.reset(token)
+                self._running.remove(lock)
+
+    def end(self, stop: Callable[[], None]) -> None:
+        """Stop the calls and wait for them, unless a job asks, which cannot wait for itself."""
+        if self._running and not _is_in_run.get():
+            stop()
+            for lock in tuple(self._running):
+                with lock:
+                    pass
 
 
 def run_in_threads(

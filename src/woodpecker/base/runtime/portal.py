@@ -12,6 +12,7 @@ from typing import Any
 from woodpecker.base.runtime.forks import refuse_after_fork
 from woodpecker.base.runtime.greenlets import check_loop_can_start
 from woodpecker.base.runtime.senders import warn_at_exit
+from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.base.runtime.thread_starts import PatientExecutor, no_thread, try_to_start
 from woodpecker.errors import Closed, InvalidRequest, WoodpeckerError
 
@@ -47,6 +48,37 @@ class _Deferred:
         for _ in range(len(self.calls)):
             work, argument = take()
             work(argument)
+
+
+class _Call[T]:
+    """A coroutine for which another thread waits.
+
+    Ctrl-C can strike that thread between any two steps, even while it holds a lock. So the loop
+    takes no lock here, as it would with a ``concurrent.futures.Future``. It only releases one.
+    """
+
+    __slots__ = ("_work", "ended", "task")
+    task: asyncio.Task[T]
+
+    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
+        self._work: Coroutine[Any, Any, T] | None = work
+        self.ended = threading.Lock()
+        self.ended.acquire()
+
+    def start(self) -> None:
+        assert self._work is not None
+        self.task, self._work = asyncio.get_running_loop().create_task(self._work), None
+        self.task.add_done_callback(self._end)
+
+    def _end(self, task: asyncio.Task[T]) -> None:
+        mark_error_seen(task)
+        self.ended.release()
+
+    def cancel(self) -> None:
+        if self._work is None:
+            self.task.cancel()
+        else:
+            self._work.close()
 
 
 async def _nothing() -> None:
@@ -92,14 +124,17 @@ class Portal:
             work.close()
             raise self._refusal()
         self._deferred.hurry(self._loop)
-        future = asyncio.run_coroutine_threadsafe(work, self._loop)
+        call = _Call(work)
         try:
-            return future.result()
-        except CancelledError:  # the loop was stopped, by a close in another thread
-            raise Closed("this client was closed while a call was waiting") from None
+            self._loop.call_soon_threadsafe(call.start)
+            call.ended.acquire()
         except BaseException:
-            future.cancel()  # no effect if it is the call's own failure
+            with suppress(RuntimeError):  # the loop has ended
+                self._loop.call_soon_threadsafe(call.cancel)
             raise
+        if call.task.cancelled():  # the loop was stopped, by a close in another thread
+            raise Closed("this client was closed while a call was waiting")
+        return call.task.result()
 
     async def wait[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Do the same as ``call`` for a task of another event loop."""
