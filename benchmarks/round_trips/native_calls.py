@@ -62,8 +62,13 @@ class Native:
         )
 
     async def replica_and_producer(self):
+        # The channel ``t`` has one key in all partitions, which forbids conditions.
+        self.channel = await self.client.create_channel("rows", partitions=self.size)
         producer = await self.producer()
-        return await self.enter(self.channel.replica(len)), producer
+        replica = await self.enter(self.channel.replica(len))
+        # A channel's first condition waits for the check of its keys, which happens only once.
+        await replica.transact(producer, [], lambda: Message(b"", key=b"first"))
+        return replica, producer
 
     async def unused(self, stem, **more):
         """Create a subscription for each call, which nobody holds."""

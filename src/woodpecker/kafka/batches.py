@@ -20,10 +20,12 @@ class Connection:
     Attributes:
         refused: Maps (vcid, producer id) to the (epoch, sequence) of the oldest batch that got a
             retriable error. Later batches are refused too, until it is retried or a new epoch begins.
+        sent_away_ms: When a client that had missed added partitions was last told to look again.
         watchers: Are called when outcomes have become known. They must not raise or produce a batch.
     """
 
     refused: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
+    sent_away_ms: float = float("-inf")
     watchers: list[Callable[[], object]] = field(default_factory=list)
 
     def notify(self) -> None:

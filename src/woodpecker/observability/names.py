@@ -86,6 +86,12 @@ class Counter(Name):
         ("result",),
         "conditional writes: written, conflict, or unproven for a conflict without a position",
     )
+    STREAM_RESERVATIONS = (
+        "stream_reservations",
+        "events",
+        ("result",),
+        "keys kept free for transact: granted, declined, or delayed for a write that had to wait",
+    )
     STREAM_PRODUCE_REPEATS = (
         "stream_produce_repeats",
         "batches",

@@ -73,6 +73,7 @@ class ProduceReady:
     batch_max_bytes: int = 0
     message_max_bytes: int = 0
     judges_conditions: bool = False  # always set, because clients of 0.7.0 demand it
+    guards_keys: bool = False  # it knows ``is_whole_channel``, unlike 0.7.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,6 +129,11 @@ class ConditionalBatch(Struct, frozen=True, kw_only=True):
     """Client: a ``Batch`` outside a transaction, in which some calls have conditions [C1230].
 
     It is a kind of its own, so that no older version writes it without them.
+
+    Attributes:
+        is_whole_channel: its conditions rely on every key being in its own partition [C1239].
+        waited_ms: unless it is 0, how long the call of the condition ``urgent`` has been losing.
+        reserve_ms: for how long that call asks to reserve its keys if it loses again [C1264].
     """
 
     session: int
@@ -137,6 +143,15 @@ class ConditionalBatch(Struct, frozen=True, kw_only=True):
     conditions: Conditions
     grant_tick: int = -1
     divided_by: int = 0
+    is_whole_channel: bool = False
+    urgent: int = 0
+    waited_ms: int = 0
+    reserve_ms: int = 0
+
+    @property
+    def needs_agreement(self) -> bool:
+        """Whether its conditions rely on other partitions."""
+        return self.is_whole_channel and self.divided_by != 1
 
     def without_conditions(self) -> Batch:
         """Return the batch as all other rules see it."""

@@ -50,6 +50,7 @@ from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
+from woodpecker.streaming.requests.keys import AgreeOnKeys, GuardPartition, GuardStep
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.requests.queues import RedriveJobs
@@ -368,6 +369,11 @@ GRPC = {
     "ListCursors": (READ, unary(of_channel(requests.ListCursors))),
     "CheckPositions": (READ, unary(of_channel(holds.CheckPositions))),
     "ListSlowestGroups": (NO_USER, fixed(ListSlowestGroups(pchannel="p0"))),
+    "GuardPartition": (
+        NO_USER,
+        unary(of_channel(GuardPartition, step=GuardStep.ASK, topic=TOPIC, number=0, partitions=1)),
+    ),
+    "AgreeOnKeys": (NO_USER, fixed(AgreeOnKeys(name=TOPIC, vcid=1, partitions=1))),
     "ListHolds": (NO_USER, unary(of_channel(holds.ListHolds))),
     "SetHold": (NO_USER, unary(of_channel(holds.SetHold, replica="r", is_whole=True, seen=0))),
     "ListCursors of a whole pchannel": (OPERATE, fixed(requests.ListCursors(pchannel="p0"))),

@@ -50,6 +50,7 @@ from woodpecker.streaming.requests.groups import (
     PartitionEnds,
     ShareGroupSettings,
 )
+from woodpecker.streaming.requests.keys import AgreeOnKeys, GuardPartition, GuardState, GuardStep
 from woodpecker.streaming.requests.modes import CheckMode, ModeChecked
 from woodpecker.streaming.requests.retention import (
     DefaultRetention,
@@ -149,6 +150,10 @@ PRODUCE_UP: tuple[frames.ProduceUp, ...] = (
         messages=PLAIN,
         grant_tick=17,
         divided_by=3,
+        is_whole_channel=True,
+        urgent=1,
+        waited_ms=40,
+        reserve_ms=90,
         conditions=Conditions(
             firsts=(0, 1),
             counts=(1, 1),
@@ -171,6 +176,7 @@ PRODUCE_DOWN: tuple[frames.ProduceDown, ...] = (
         batch_max_bytes=1 << 24,
         message_max_bytes=1 << 26,
         judges_conditions=True,
+        guards_keys=True,
     ),
     frames.Attached(session=1, producer="billing", epoch=4, next_sequence=6, grant_tick=12),
     frames.Attached(session=2, producer="x", epoch=0, next_sequence=0),
@@ -590,6 +596,12 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         ListSlowestGroups(pchannel="p0", vcids=[7, 8]),
         GroupOffsets(groups=["g"], vcids=[7], offsets=[3]),
     ),
+    (
+        GuardPartition(
+            pchannel="p0", vcid=7, step=GuardStep.GUARD_AND_CHECK, topic="t", number=1, partitions=4
+        ),
+        GuardState(is_guarded=True),
+    ),
     (holds.ListHolds(pchannel="p0", vcid=7), holds.HoldList(holds=[_HOLD], seen=9)),
     (
         holds.SetHold(
@@ -650,6 +662,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         _CHANNEL,
     ),
     (requests.AlignTicks(name="orders", vcid=5), requests.Done()),
+    (AgreeOnKeys(name="orders:1", vcid=6, partitions=4), requests.Done()),
     (requests.ScopeSubscription(name="orders", vcid=5, subscription="s", is_single=True), _CHANNEL),
     (
         requests.Locate(names=["orders", "x"], cached=True),

@@ -14,6 +14,7 @@ from unittest.mock import patch
 from msgspec import structs
 from tests.kit.model import cases
 from tests.kit.model.checker import Model
+from tests.kit.stream_model import key_guards
 
 from woodpecker.streaming.codec import rows
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
@@ -56,7 +57,8 @@ class Leader:
         self.terms: dict[int, int] = {}  # by seq, that of the leader that reported it
         self.cut = self.forgotten = self.kafka_began = -1
         self.txn_keys: list[bytes] = []
-        self.is_txn_known = False
+        self.is_txn_known = self.is_kafka_known = False
+        self.kafka_keys: list[bytes] = []
         self.take_over()
         for vcid in (VCID, NEIGHBOUR):
             self.record(kinds.Create(name=f"c{vcid}"), vcid)
@@ -79,7 +81,7 @@ class Leader:
         """Continue from a checkpoint, without a table."""
         if self.log:
             self.fold = decode_checkpoint(encode_checkpoint(self.fold))
-        self.table, self.is_txn_known = None, False
+        self.table, self.is_txn_known, self.is_kafka_known = None, False, False
         self.record(kinds.Term(incarnation="i", features=LEVEL), 0, self.fold.term + 1)
 
     def current(self) -> RecentKeys:
@@ -137,18 +139,31 @@ class Leader:
         if commit:
             self.writes += [Write((seq, at), key, self.is_txn_known) for at, key in enumerate(keys)]
 
-    def kafka_batch(self, *, is_transactional: bool = False) -> None:
-        fields: dict[str, Any] = {"count": 2, "size_bytes": 1, "newest_ms": 1}
+    def kafka_batch(self, keys: Sequence[bytes], *, is_transactional: bool = False) -> None:
+        fields: dict[str, Any] = {"count": len(keys), "size_bytes": 1, "newest_ms": 1}
+        table = self.table and self.current()
         if is_transactional:
+            self.is_kafka_known = bool(table) and (self.kafka_began < 0 or self.is_kafka_known)
+            self.kafka_keys += keys
+            self.is_kafka_known &= all(keys) and len(self.kafka_keys) <= LEAST
             seq = self.record(kinds.TxnRecords(number=1, transactional_id="t", **fields))
             self.kafka_began = seq if self.kafka_began < 0 else self.kafka_began
         else:
             seq = self.record(kinds.Records(**fields))
-        self.writes += [Write((seq, 0), EVERY), Write((seq, 1), EVERY)]
+        if table is not None:
+            hashes = [*map(self.digest, keys)] if all(keys) else []
+            table.note_records(seq, hashes, self.kafka_began if is_transactional else -1)
+        self.writes += [
+            Write((seq, at), key if all(keys) else EVERY) for at, key in enumerate(keys)
+        ]
 
     def kafka_marker(self, *, commit: bool) -> None:
-        seq, self.kafka_began = self.record(_marker(commit=commit)), -1
-        self.writes += [Write((seq, 0), EVERY)] if commit else []
+        marker = Marker(producer=-1, number=1, is_commit=commit, first_seq=self.kafka_began)
+        table = self.table and self.current()
+        seq, keys, self.kafka_began, self.kafka_keys = self.record(marker), self.kafka_keys, -1, []
+        if table is not None:
+            table.note_marker(seq, marker)
+        self.writes += [Write((seq, 0), key, self.is_kafka_known) for key in keys if commit]
 
     def barrier(self) -> None:
         seq = self.record(kinds.Broadcast(id=len(self.log), floor=0))
@@ -166,11 +181,8 @@ class Leader:
 
     def shrink(self) -> None:
         self.current().shrink()
-        self.forgotten, self.is_txn_known = self.fold.next_seq - 1, False
-
-
-def _marker(*, commit: bool) -> Marker:
-    return Marker(producer=-1, number=1, is_commit=commit)
+        self.forgotten = self.fold.next_seq - 1
+        self.is_txn_known = self.is_kafka_known = False
 
 
 def conditions_at(leader: Leader, *places: Place, read: bytes | None = None) -> Conditions:
@@ -201,8 +213,10 @@ MOVES = {
     "a transaction gets b": _Move(lambda it: it.add_to_transaction(B)),
     "it commits": _Move(partial(Leader.end_transaction, commit=True), lambda it: it.txn_keys),
     "it aborts": _Move(partial(Leader.end_transaction, commit=False), lambda it: it.txn_keys),
-    "a Kafka batch arrives": _Move(Leader.kafka_batch),
-    "a Kafka transaction writes": _Move(partial(Leader.kafka_batch, is_transactional=True)),
+    "a Kafka batch arrives": _Move(lambda it: it.kafka_batch([B, A])),
+    "a Kafka batch lacks a key": _Move(lambda it: it.kafka_batch([B, EVERY])),
+    "a Kafka transaction writes a": _Move(lambda it: it.kafka_batch([A], is_transactional=True)),
+    "a Kafka transaction writes b": _Move(lambda it: it.kafka_batch([B], is_transactional=True)),
     "its marker commits": _Move(
         partial(Leader.kafka_marker, commit=True), lambda it: it.kafka_began >= 0
     ),
@@ -362,7 +376,7 @@ KEYLESS = ("a is", "b is", "without a key", "barrier", "Kafka batch", "table beg
 NATIVE = ("a is", "transaction gets", "it commits", "it aborts", "table begins", "leader", "memory")
 KAFKA = ("b is", "Kafka transaction", "marker", "table begins", "leader")
 _doubts, _note, _judge = rules.doubts_of, RecentKeys.note, rules.judge_calls
-_note_write = Fold._note_write
+_note_write, _note_records = Fold._note_write, RecentKeys.note_records
 
 
 def _without_doubt(**fields: int) -> Patch:
@@ -396,6 +410,15 @@ def _note_any_transaction(table: RecentKeys, meta: Any, keys: Any, open_txns: An
 def _skip_markers(fold: Fold, meta: kinds.BatchMeta, body: kinds.Body, count: int) -> None:
     if not isinstance(body, Marker):
         _note_write(fold, meta, body, count)
+
+
+def _note_any_kafka_transaction(table: RecentKeys, seq: int, hashes: Any, txn: int) -> None:
+    table._open.setdefault(~txn, [])
+    _note_records(table, seq, hashes, txn)
+
+
+def _note_last_record(table: RecentKeys, seq: int, hashes: Any, txn: int) -> None:
+    _note_records(table, seq, [*hashes[-1:]] * len(hashes), txn)
 
 
 def _judge_alone(*given: Any) -> list[Verdict]:
@@ -450,6 +473,7 @@ CONDITIONS = cases.Part(
             make=partial(VerdictModel, [""], 3),
             is_large=True,
         ),
+        *key_guards.WORLDS,
         cases.World(name="retries of conditions across failovers", make=partial(RetryModel, 4)),
         cases.World(name="many retries of conditions", make=partial(RetryModel, 7), is_large=True),
     ),
@@ -485,6 +509,17 @@ CONDITIONS = cases.Part(
             KAFKA,
             (Fold, "_note_write", _skip_markers),
         ),
+        _mutant(
+            "a Kafka batch counts only for its last key",
+            KEYLESS,
+            (RecentKeys, "note_records", _note_last_record),
+        ),
+        _mutant(
+            "a Kafka transaction counts only for the keys that the table saw",
+            KAFKA,
+            (RecentKeys, "note_records", _note_any_kafka_transaction),
+        ),
+        *key_guards.MUTANTS,
         cases.Mutant(
             name="the calls of a batch do not count against each other",
             make=partial(RetryModel, 4, [(rules, "judge_calls", _judge_alone)]),

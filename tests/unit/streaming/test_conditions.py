@@ -423,12 +423,12 @@ async def test_a_list_beyond_a_cut_does_not_overtake_other_keys_before_the_cuts(
         grown = await db.client.alter_channel("rows", partitions=2)
         async with grown.replica(state.apply) as replica:
             state.running.clear()
-            await put(grown.partition(0), b"other", "first")
+            await put(grown.partition(0), None, "first")
             await asyncio.sleep(1)
             await put(grown, key, "old")
             grown = await db.client.alter_channel("rows", partitions=3)
             for number in range(3):
-                await put(grown.partition(number), b"other%d" % number, "new")
+                await put(grown.partition(number), None, "new")
             await asyncio.sleep(1)
             state.running.set()
             await replica.catch_up()
@@ -442,14 +442,14 @@ async def test_a_replica_waits_at_a_cut_while_other_partitions_lack_theirs(monke
     async def cut_slowly(owners, partitions):
         await cut_all(owners, [partitions[0]] * len(partitions))
         # Like a Kafka producer, this one does not say by which number it divides keys.
-        await put(db.rows.partition(0), b"other", "new")
+        await put(db.rows.partition(0), None, "new")
         await asyncio.sleep(1)
         await put(db.rows, key, "old")
         await cut_all(owners, partitions)
 
     monkeypatch.setattr(changing, "cut_all", cut_slowly)
     async with database(2) as db, db.rows.replica(state.apply) as replica:
-        await replica.wait_for(await put(db.rows.partition(0), b"other", "first"))
+        await replica.wait_for(await put(db.rows.partition(0), None, "first"))
         grown = await db.client.alter_channel("rows", partitions=3)
         await replica.catch_up()
         await state.check(grown, key)

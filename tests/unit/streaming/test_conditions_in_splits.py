@@ -7,7 +7,8 @@ import pytest
 from tests.seeds import seeds
 from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_conditions import bookmark, cause_of, outcomes, payloads
-from tests.unit.streaming.test_forwarding import old_handles, reconnect, split_twice
+from tests.unit.streaming.test_forwarding import CHILD, old_handles, reconnect, split_twice
+from tests.unit.streaming.test_key_guards import check_guarded, key_in, write_if
 
 pytestmark = pytest.mark.deep
 
@@ -58,3 +59,18 @@ def test_calls_keep_their_verdicts_through_splits_and_broken_streams(seed):
         assert await payloads(channel) == expected
 
     run_cluster(scenario, seed=seed)
+
+
+def test_partitions_agree_across_a_split_and_keep_their_guards_in_the_next():
+    async def scenario(cluster):
+        channel = await cluster.client.create_channel("rows", partitions=3)
+        await cluster.grow()
+        await cluster.split("p0", n1=[channel.partition(1).vcid, channel.partition(2).vcid])
+        await write_if(channel)
+        await cluster.split(CHILD, n2=[channel.partition(2).vcid])
+        cluster.kill("n2")
+        await cluster.grow()
+        await check_guarded(channel)
+        await write_if(channel, key_in(2, 3))
+
+    run_cluster(scenario)

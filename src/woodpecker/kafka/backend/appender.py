@@ -3,7 +3,7 @@
 import asyncio
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import partial
 from itertools import accumulate
 from math import inf
@@ -13,6 +13,7 @@ from msgspec.structs import asdict
 
 from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import WoodpeckerError
+from woodpecker.kafka.backend.batch_keys import BatchKeys, KeyReader
 from woodpecker.kafka.backend.refusals import RETRIABLE, refused
 from woodpecker.kafka.batches import BatchOutcome, Connection, NewBatch
 from woodpecker.streaming.core import refusals
@@ -44,6 +45,7 @@ class Sent(BatchOutcome, kw_only=True):
         accounts: the quotas of its partition, from whose spare bytes its size was taken.
         checked: its epoch and sequence number, if ``check_order`` has let it pass. It may then start
             a session, because its own may have been evicted since, even by its own request [C772].
+        keys: what is known of them, if its channel has conditional writes.
     """
 
     vcid: int
@@ -52,6 +54,7 @@ class Sent(BatchOutcome, kw_only=True):
     ahead_max_ms: int
     accounts: Accounts
     checked: tuple[int, int] | None = None
+    keys: BatchKeys | None = None
 
 
 class _QuotaRefusals(dict[Accounts, Refusal | None]):
@@ -84,6 +87,8 @@ class BatchAppender:
         self._opening: set[str] = set()  # the ids whose transactions reach a partition in this turn
         self._is_waiting = False  # for room, after which a task writes what is gathered
         self._full_since_ms: float | None = None
+        self._keys = KeyReader(leader)
+        self._aside: dict[int, list[Sent]] = {}  # by vcid, those that a reservation delays
         self._spared_bytes = int(leader.settings.queue_bytes * SPARED_SHARE)
         self._scope = Scope(leader.runtime, on_failure=leader.sequencer.end_after_bug)
 
@@ -116,10 +121,45 @@ class BatchAppender:
             if leader.refusal is not None:
                 del gathered[:count]
                 self._refuse(batches, leader.refusal)
+            elif self._keys.is_needed and not (self._read_keys(batches) and self._admit(batches)):
+                continue
             elif leader.has_room(cost, now):
                 del gathered[: self._write_turn(batches, totals, now)]
             else:
                 self._write_after(partial(leader.wait_for_room, cost))
+
+    def _read_keys(self, batches: list[Sent]) -> bool:
+        """Read the keys that conditional writes need, or return False and do that in steps."""
+        for sent in batches:
+            if self._keys.lacks(sent.vcid, sent.keys):
+                steps = self._keys.reading(sent.vcid, sent.batch.data, sent.connection)
+                sent.keys = self._keys.work.attempt(steps)
+                if sent.keys is None:
+                    self._write_after(partial(self._finish_reading, sent, steps))
+                    return False
+        return True
+
+    async def _finish_reading(self, sent: Sent, steps: Generator[int, None, BatchKeys]) -> None:
+        sent.keys = await self._keys.work.run(steps)
+
+    def _admit(self, batches: list[Sent]) -> bool:
+        """Set aside those that a reservation delays, with all later ones of their partitions [C1264]."""
+        if not (self._aside or self._leader.reservations.by_vcid):
+            return True
+        kept: list[Sent] = []
+        for sent in batches:
+            if sent.vcid not in self._aside and self._keys.delay_ms(sent.vcid, sent.keys):
+                self._aside[sent.vcid] = []
+                self._spawn(self._take_back(sent), "Kafka batches wait for a reservation")
+            self._aside.get(sent.vcid, kept).append(sent)
+        self._gathered[: len(batches)] = kept
+        return len(kept) == len(batches)
+
+    async def _take_back(self, first: Sent) -> None:
+        while delay_ms := self._keys.delay_ms(first.vcid, first.keys):
+            await self._leader.runtime.sleep_ms(delay_ms)
+        self._gathered[:0] = self._aside.pop(first.vcid)
+        self.write_gathered()
 
     def _write_after(self, wait: Callable[[], Awaitable[None]]) -> None:
         async def write() -> None:
@@ -153,9 +193,10 @@ class BatchAppender:
                 for sent in batches:
                     records, held = sent.records, sent.connection.refused
                     held_back = held.get((sent.vcid, records.producer)) if held else None
+                    barred = over_quota[sent.accounts] if sent.accounts else None
                     judged = validate(
                         sent.vcid, records, tick=tick, held_back=held_back or sent.checked,
-                        over_quota=over_quota[sent.accounts] if sent.accounts else None,
+                        barred=barred if sent.keys is None else sent.keys.refusal or barred,
                         ahead_max_ms=sent.ahead_max_ms, wall_us=wall_us, session_room=room,
                     )  # fmt: skip
                     if judged is not records:
@@ -170,7 +211,11 @@ class BatchAppender:
                         if isinstance(judged, Refuse):
                             break
                         records = judged
-                    sent.offset = write(records, sent.vcid, sent.batch.data)
+                    if sent.keys is None:
+                        sent.offset = write(records, sent.vcid, sent.batch.data)
+                    else:
+                        data, keys = sent.batch.data, sent.keys
+                        sent.offset = self._keys.write(write, records, sent.vcid, data, keys)
                     written.append(sent)
                     if held:
                         held.pop((sent.vcid, records.producer), None)

@@ -3,7 +3,7 @@
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.quotas import QUOTA
-from woodpecker.streaming.core.refusals import SERVER_BUG, ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import SERVER_BUG, STRAY_KEY, ErrorCode, Refusal
 from woodpecker.streaming.core.txn.coordinator import (
     BAD_STATE,
     CONCURRENT,
@@ -34,6 +34,7 @@ _INVALID = {
     TOO_LARGE: Error.MESSAGE_TOO_LARGE,
     BAD_TIME: Error.INVALID_TIMESTAMP,
     SERVER_BUG: Error.UNKNOWN,
+    STRAY_KEY: Error.INVALID_RECORD,
     QUOTA: Error.POLICY_VIOLATION,
     READ_ONLY: Error.POLICY_VIOLATION,
     BAD_STATE: Error.INVALID_TXN_STATE,

@@ -17,6 +17,7 @@ from woodpecker.base.text import counted
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.store_errors import StoreRefused
+from woodpecker.streaming.coordinator import key_guards
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
@@ -38,9 +39,11 @@ from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_c
 from woodpecker.streaming.core.channels.modes import check_same_mode
 from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
+from woodpecker.streaming.core.features import KEY_GUARDS
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.refusals import CONDITIONAL, ErrorCode, Refusal, Refused
+from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.requests import (
     AlignTicks,
     AppendControl,
@@ -48,6 +51,7 @@ from woodpecker.streaming.requests import (
     Done,
     ScopeSubscription,
 )
+from woodpecker.streaming.requests.keys import AgreeOnKeys
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 
 TURN_WAIT_S = 1.0
@@ -159,6 +163,23 @@ class Changes:
         parts = await self._all_partitions(request.name, request.vcid)
         await align_ticks(self._owners, map(self._owners.holder, parts), force=True)
         return Done()
+
+    async def agree_on_keys(self, request: AgreeOnKeys) -> None:
+        """Lead all partitions to the agreement that conditions need [C1239].
+
+        It takes no turn, since it may take long. A partition that has gained a cut refuses its order.
+
+        Raises: Refused. Unavailable.
+        """
+        own = (await self._catalog.load(request.name)).record
+        if own is None or own.vcid != request.vcid:
+            raise no_channel(request.name)
+        topic = await self._subject_of(ChangeChannel(name=own.topic or own.name))
+        if topic.partitions != request.partitions:
+            text = f"channel {topic.name!r} has {topic.partitions} partitions, not {request.partitions}"
+            reason = "" if topic.growing_to else CONDITIONAL
+            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text, reason=reason))
+        await key_guards.agree(self._owners, await self._in_order(topic, topic.partitions))
 
     async def promote(self, request: PromoteMirror) -> VchannelRecord:
         """Make all partitions of a mirror writable, and then remove its source from its record.
@@ -391,6 +412,8 @@ class Changes:
         self._unsettled.add(record.name)
         await self._catalog.change(record.name, decide)
         await cut_all(self._owners, parts)
+        if await find_level(self._records) >= KEY_GUARDS:
+            await key_guards.guard_added(self._owners, parts)
 
     async def _align(self, parts: list[VchannelRecord], logs: Iterable[str] = ()) -> None:
         await align_ticks(self._owners, [*map(self._owners.holder, parts), *logs])

@@ -70,6 +70,7 @@ from woodpecker.streaming.requests import (
 )
 from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore, RestoreBegun
 from woodpecker.streaming.requests.existing import check_existing
+from woodpecker.streaming.requests.keys import AgreeOnKeys
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 
 VCID_BLOCK = 1_000
@@ -435,6 +436,11 @@ class ChannelManager:
     async def align_ticks(self, request: AlignTicks) -> Done:
         """Make the ticks of a channel's logs agree. Raises: as ``Changes.align``."""
         return await self._changes.align(request)
+
+    async def agree_on_keys(self, request: AgreeOnKeys) -> Done:
+        """Keep every key of a channel in its own partition. Raises: as ``Changes.agree_on_keys``."""
+        await self._changes.agree_on_keys(request)
+        return Done()
 
     async def promote(self, request: PromoteMirror) -> Channel:
         """Make a mirrored topic writable. Raises: as ``Changes.promote``."""

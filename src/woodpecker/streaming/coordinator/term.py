@@ -41,6 +41,7 @@ from woodpecker.streaming.metadata.store import Stored
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
+from woodpecker.streaming.requests.keys import AgreeOnKeys
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.retention import (
@@ -132,6 +133,7 @@ class CoordinatorTerm:
             requests.DeleteChannel: self.channels.delete,
             requests.ScopeSubscription: self.channels.scope,
             requests.AlignTicks: self.channels.align_ticks,
+            AgreeOnKeys: self.channels.agree_on_keys,
             CheckMode: self.channels.modes.check,
             BeginRestore: self.channels.begin_restore,
             FinishRestore: self._finish_restore,

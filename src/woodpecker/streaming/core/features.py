@@ -20,7 +20,8 @@
 10     barriers; broadcasts have properties, name their origin, share their appends and may expire;
        journals prove read points
 11     added partitions cut every partition; conditional writes; the holds and snapshots of replicas
-12     a redrive reopens the originals of dead letters
+12     a redrive reopens the originals of dead letters;
+       partitions with conditional writes take only their own keys
 =====  =======================================================================================
 
 A new store begins at the newest level, and the level is never lowered. This version serves stores from
@@ -52,6 +53,8 @@ CONDITIONS = 11
 # These features wait for their level, because members of the release before may still run [C49].
 # An older leader could not read the record of a redrive.
 REOPENED_JOBS = 12
+# An older leader would let a key into another partition than its own [C1239].
+KEY_GUARDS = 12
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

@@ -17,6 +17,7 @@ from woodpecker.streaming.core.mirror.rules import copies_of
 from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.tables.kafka_producers import SessionRow
+from woodpecker.streaming.core.tables.key_guards import KeyGuard
 from woodpecker.streaming.core.tables.participants import OpenTxn
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified, needs_check, number_of_write
@@ -30,7 +31,7 @@ class ValidateRecords(Protocol):
     """Returns ``records`` if that batch should be written now, and otherwise its response."""
 
     def __call__(
-        self, vcid: int, records: Records, *, tick: int, over_quota: Refusal | None,
+        self, vcid: int, records: Records, *, tick: int, barred: Refusal | None,
         held_back: tuple[int, int] | None, ahead_max_ms: int, wall_us: int, session_room: int,
     ) -> Records | Again | Refuse: ...  # fmt: skip
 
@@ -80,6 +81,20 @@ class SequencedState:
     def name_of(self, vcid: int) -> str:
         """Return the name of a channel that the log holds."""
         return self._fold.vchannels[vcid].name
+
+    @property
+    def key_guards(self) -> Mapping[int, KeyGuard]:
+        """The guards of the partitions that take only their own keys, at any time [C1239]."""
+        return self._fold.key_guards
+
+    @property
+    def next_seq(self) -> int:
+        """The seq of the next batch."""
+        return self._fold.next_seq
+
+    def topic_and_growth(self, vcid: int) -> tuple[str, bool]:
+        """Return the topic of a partition that the log holds, and whether it has gained others."""
+        return self._fold.vchannels[vcid].topic, vcid in self._fold.growths
 
     def quota_accounts(self, vcid: int) -> Accounts:
         """Return the quotas on writing that apply to a channel."""

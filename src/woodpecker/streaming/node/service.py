@@ -87,6 +87,7 @@ from woodpecker.streaming.node.unary_requests import (
     roll,
 )
 from woodpecker.streaming.node.write.frame_memory import FrameReservation
+from woodpecker.streaming.node.write.key_checks import guard_partition
 from woodpecker.streaming.node.write.key_tables import KeyMemory
 from woodpecker.streaming.node.write.produce_stream import ProduceStream
 from woodpecker.streaming.ports import Dialer, PublicStream, ReservingStream, Stream
@@ -96,6 +97,7 @@ from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, Restore
 from woodpecker.streaming.requests.base import members_only
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
 from woodpecker.streaming.requests.holds import CheckPositions, ListHolds, SetHold
+from woodpecker.streaming.requests.keys import GuardPartition
 from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroups, PartitionRequest
 from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.requests.replicas import MeasureBacklog
@@ -119,6 +121,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     ListHolds: list_holds,
     SetHold: set_hold,
     ConfigureShareGroup: configure_share_group,
+    GuardPartition: guard_partition,
     ListEnds: list_ends,
     ListSlowestGroups: list_slowest_groups,
     MeasureBacklog: measure_backlog,

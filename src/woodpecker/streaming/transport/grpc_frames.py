@@ -51,6 +51,7 @@ from woodpecker.streaming.requests import broadcasts as broadcast_requests
 from woodpecker.streaming.requests import cluster as cluster_requests
 from woodpecker.streaming.requests import groups as group_requests
 from woodpecker.streaming.requests import holds as hold_requests
+from woodpecker.streaming.requests import keys as key_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
 from woodpecker.streaming.requests import partitions as partition_requests
@@ -96,6 +97,7 @@ ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
     "Disposition": (Disposition, None),
     "StartForm": (StartForm, None),
     "EndForm": (EndForm, None),
+    "GuardStep": (key_requests.GuardStep, None),
     "Fit": (hold_requests.Fit, None),
     "RefusalClass": (ErrorCode, ErrorCode.UNKNOWN),  # for a code from a newer server
 }
@@ -131,6 +133,7 @@ def _named() -> dict[str, type[Any]]:
             backup_requests,
             group_requests,
             hold_requests,
+            key_requests,
             broadcast_requests,
         )
         for kind in vars(module).values()

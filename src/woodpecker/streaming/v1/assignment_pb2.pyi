@@ -7,6 +7,16 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class AgreeOnKeysRequest(_message.Message):
+    __slots__ = ("name", "vcid", "partitions")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    vcid: int
+    partitions: int
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., partitions: _Optional[int] = ...) -> None: ...
+
 class DiscoverUp(_message.Message):
     __slots__ = ("discover_hello", "report", "close", "required")
     DISCOVER_HELLO_FIELD_NUMBER: _ClassVar[int]

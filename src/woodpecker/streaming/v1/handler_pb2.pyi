@@ -82,18 +82,20 @@ class ProduceHello(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ..., splits: _Optional[int] = ...) -> None: ...
 
 class ProduceReady(_message.Message):
-    __slots__ = ("credit_bytes", "rate_bytes_s", "batch_max_bytes", "message_max_bytes", "judges_conditions")
+    __slots__ = ("credit_bytes", "rate_bytes_s", "batch_max_bytes", "message_max_bytes", "judges_conditions", "guards_keys")
     CREDIT_BYTES_FIELD_NUMBER: _ClassVar[int]
     RATE_BYTES_S_FIELD_NUMBER: _ClassVar[int]
     BATCH_MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
     JUDGES_CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    GUARDS_KEYS_FIELD_NUMBER: _ClassVar[int]
     credit_bytes: int
     rate_bytes_s: int
     batch_max_bytes: int
     message_max_bytes: int
     judges_conditions: bool
-    def __init__(self, credit_bytes: _Optional[int] = ..., rate_bytes_s: _Optional[int] = ..., batch_max_bytes: _Optional[int] = ..., message_max_bytes: _Optional[int] = ..., judges_conditions: bool = ...) -> None: ...
+    guards_keys: bool
+    def __init__(self, credit_bytes: _Optional[int] = ..., rate_bytes_s: _Optional[int] = ..., batch_max_bytes: _Optional[int] = ..., message_max_bytes: _Optional[int] = ..., judges_conditions: bool = ..., guards_keys: bool = ...) -> None: ...
 
 class Attach(_message.Message):
     __slots__ = ("session", "producer", "epoch", "vcid")
@@ -152,7 +154,7 @@ class Batch(_message.Message):
     def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., vcid: _Optional[int] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., txn_number: _Optional[int] = ..., begin: bool = ..., commit: bool = ..., abort: bool = ..., join: bool = ..., ephemeral: bool = ..., keep_alive_ms: _Optional[int] = ..., grant_tick: _Optional[int] = ..., divided_by: _Optional[int] = ...) -> None: ...
 
 class ConditionalBatch(_message.Message):
-    __slots__ = ("session", "sequence", "vcid", "messages", "conditions", "grant_tick", "divided_by")
+    __slots__ = ("session", "sequence", "vcid", "messages", "conditions", "grant_tick", "divided_by", "is_whole_channel", "urgent", "waited_ms", "reserve_ms")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
@@ -160,6 +162,10 @@ class ConditionalBatch(_message.Message):
     CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     GRANT_TICK_FIELD_NUMBER: _ClassVar[int]
     DIVIDED_BY_FIELD_NUMBER: _ClassVar[int]
+    IS_WHOLE_CHANNEL_FIELD_NUMBER: _ClassVar[int]
+    URGENT_FIELD_NUMBER: _ClassVar[int]
+    WAITED_MS_FIELD_NUMBER: _ClassVar[int]
+    RESERVE_MS_FIELD_NUMBER: _ClassVar[int]
     session: int
     sequence: int
     vcid: int
@@ -167,7 +173,11 @@ class ConditionalBatch(_message.Message):
     conditions: Conditions
     grant_tick: int
     divided_by: int
-    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., vcid: _Optional[int] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., conditions: _Optional[_Union[Conditions, _Mapping]] = ..., grant_tick: _Optional[int] = ..., divided_by: _Optional[int] = ...) -> None: ...
+    is_whole_channel: bool
+    urgent: int
+    waited_ms: int
+    reserve_ms: int
+    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., vcid: _Optional[int] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., conditions: _Optional[_Union[Conditions, _Mapping]] = ..., grant_tick: _Optional[int] = ..., divided_by: _Optional[int] = ..., is_whole_channel: bool = ..., urgent: _Optional[int] = ..., waited_ms: _Optional[int] = ..., reserve_ms: _Optional[int] = ...) -> None: ...
 
 class Conditions(_message.Message):
     __slots__ = ("firsts", "counts", "seqs", "indexes", "terms", "vcids", "created_ticks", "read_counts", "reads")

@@ -1,10 +1,26 @@
 from woodpecker.streaming.v1 import values_pb2 as _values_pb2
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class GuardStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    GUARD_STEP_UNSPECIFIED: _ClassVar[GuardStep]
+    GUARD_STEP_ASK: _ClassVar[GuardStep]
+    GUARD_STEP_CHECK: _ClassVar[GuardStep]
+    GUARD_STEP_GUARD: _ClassVar[GuardStep]
+    GUARD_STEP_GUARD_AND_CHECK: _ClassVar[GuardStep]
+    GUARD_STEP_AGREE: _ClassVar[GuardStep]
+GUARD_STEP_UNSPECIFIED: GuardStep
+GUARD_STEP_ASK: GuardStep
+GUARD_STEP_CHECK: GuardStep
+GUARD_STEP_GUARD: GuardStep
+GUARD_STEP_GUARD_AND_CHECK: GuardStep
+GUARD_STEP_AGREE: GuardStep
 
 class StatusUp(_message.Message):
     __slots__ = ("watch_status", "required")
@@ -629,6 +645,28 @@ class GroupOffsets(_message.Message):
     vcids: _containers.RepeatedScalarFieldContainer[int]
     offsets: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, groups: _Optional[_Iterable[str]] = ..., vcids: _Optional[_Iterable[int]] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class GuardPartitionRequest(_message.Message):
+    __slots__ = ("pchannel", "vcid", "step", "topic", "number", "partitions")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    vcid: int
+    step: GuardStep
+    topic: str
+    number: int
+    partitions: int
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., step: _Optional[_Union[GuardStep, str]] = ..., topic: _Optional[str] = ..., number: _Optional[int] = ..., partitions: _Optional[int] = ...) -> None: ...
+
+class GuardState(_message.Message):
+    __slots__ = ("is_guarded",)
+    IS_GUARDED_FIELD_NUMBER: _ClassVar[int]
+    is_guarded: bool
+    def __init__(self, is_guarded: bool = ...) -> None: ...
 
 class ListHoldsRequest(_message.Message):
     __slots__ = ("pchannel", "vcid")

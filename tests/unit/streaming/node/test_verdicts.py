@@ -9,7 +9,9 @@ from tests.unit.streaming.node.kit import VCID, is_class, one_node, produce, unt
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.core.refusals import ErrorCode
+from woodpecker.streaming.core.tables.producers import KEPT_RESULTS
 from woodpecker.streaming.core.write.condition_columns import Conditions
+from woodpecker.streaming.core.write.recent_keys import KEY_BYTES
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -145,3 +147,22 @@ async def test_a_table_stays_within_its_memory_and_keeps_the_newest_keys():
         await cluster.release(member)
         await until(lambda: member.state == "closed")
         assert not held()
+
+
+@on_virtual_time
+async def test_stored_verdicts_count_in_the_budget_until_they_are_dropped():
+    def held_bytes(member):
+        return member.leader.context.keys.held_bytes() - KEY_BYTES * member.leader.key_tables.size
+
+    async with one_node() as (cluster, old):
+        producing = await produce(cluster, old, "named")
+        since = (await producing.put(b"first", keys=[b"a"])).seq
+        await answer_to(producing, conditional(producing, [b"a"] * 100, since, 1))
+        assert (stored_bytes := held_bytes(old)) > 300
+        await cluster.assign(new := await cluster.node("n2"))
+        assert held_bytes(new) == stored_bytes
+        producing = await produce(cluster, new, "named", epoch=producing.attached.epoch)
+        producing.sequence = producing.attached.next_sequence
+        for _ in range(KEPT_RESULTS):
+            await producing.put(b"plain")
+        await until(lambda: not held_bytes(new))

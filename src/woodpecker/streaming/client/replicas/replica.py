@@ -194,7 +194,8 @@ class ChannelReplica(BaseReplica):
         The function takes no arguments, reads your state, and returns a ``Message``, a list of them,
         or None. It may run several times, so it must change nothing. No message is applied while it
         runs. If it raises or returns nothing, that result holds for a state with all messages that
-        were acknowledged before this call. Calls with a common key take turns.
+        were acknowledged before this call. Calls with a common key take turns. A call that has lost
+        three times to other producers gets its keys reserved, for up to two seconds.
 
         Args:
             producer: An open producer of this replica's channel or partition.

@@ -22,12 +22,13 @@ from woodpecker.log.replicas.replica_base import StateFunctions
 from woodpecker.streaming.client.layout import origin_of
 from woodpecker.streaming.client.messages import Message, Payload, as_bytes, as_item
 from woodpecker.streaming.client.replicas.progress import ReplicaProgress
-from woodpecker.streaming.client.write.conditions import Reads
+from woodpecker.streaming.client.write.conditions import Reads, UrgentBookmark
 from woodpecker.streaming.client.write.partitioned import PartitionedProducer
 from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.condition_columns import MOST_KEYS
+from woodpecker.streaming.core.write.reservations import MOST_MS
 
 Writes = Payload | Message | Iterable[Payload | Message] | None
 Decide = Callable[[], Writes | Awaitable[Writes]]
@@ -36,6 +37,8 @@ _Reads = Sequence[bytes] | Literal["all"]
 # A delay is at most this many times as long as the refused write took, and at most this long.
 MOST_DELAY_WRITES, MOST_DELAY_MS = 4, 1_000.0
 LEAST_ATTEMPTS = 20  # before a call gives up, since a single failover can use up its time
+URGENT_FROM = 3  # this attempt is the first that asks for a reservation
+SPARE_MS = 25  # of a reservation, for each attempt so far
 
 
 class State(NamedTuple):
@@ -70,11 +73,24 @@ def delay_ms(conflicts: int, write_ms: float, chance: float) -> float:
     """Return the pause after so many conflicts in a row. ``chance`` lies between 0 and 1.
 
     Every other attempt follows at once. It starts when the winner starts its next one, whereas one
-    at a random time nearly always meets a write in flight. So a busy winner starves nobody.
+    at a random time nearly always meets a write in flight. A slower caller needs a reservation.
     """
     if conflicts % 2:
         return 0.0
     return chance * min(max(write_ms, 1.0) * min(conflicts, MOST_DELAY_WRITES), MOST_DELAY_MS)
+
+
+def reserve_ms(attempt: int, decide_ms: float, waiting_ms: float) -> int:
+    """Return for how long an attempt asks to reserve its keys if it loses, or 0 [C1264].
+
+    It asks only if the next one follows at once, and its function could finish in time.
+
+    Args:
+        waiting_ms: what the last attempt took beside its function and its pause.
+    """
+    if attempt % 2 == 0 or decide_ms >= MOST_MS:
+        return 0
+    return min(round(2 * (decide_ms + waiting_ms)) + SPARE_MS * attempt, MOST_MS)
 
 
 class _Call:
@@ -156,12 +172,18 @@ class Transactor:
 
     async def _repeat(self, call: _Call) -> None:
         clock = self._runtime.monotonic_ms
-        give_up_ms = clock() + self._layout.timeout_s * 1000
+        first_ms, waiting_ms = clock(), 0.0
+        give_up_ms = first_ms + self._layout.timeout_s * 1000
         for conflicts in itertools.count(1):
+            asked_ms = clock()
             bookmark, messages = await self._decide(call)
             if not messages:
                 return
             began_ms, call.is_writing = clock(), True
+            if conflicts >= URGENT_FROM:
+                bookmark = urgent = UrgentBookmark(bookmark)
+                urgent.waited_ms = 1 + int(began_ms - first_ms)
+                urgent.reserve_ms = reserve_ms(conflicts, began_ms - asked_ms, waiting_ms)
             try:
                 call.written = await call.producer.send_many(
                     messages, unchanged_since=bookmark, reads=call.reads
@@ -171,12 +193,14 @@ class Transactor:
                 if conflicts >= LEAST_ATTEMPTS and clock() >= give_up_ms:
                     raise Conflict(
                         f"transact has written nothing, because {conflicts} attempts in a row "
-                        f"conflicted. The last one: {conflict}",
+                        f"conflicted. Its function took {began_ms - asked_ms:,.0f} ms, and keys are "
+                        f"reserved for at most {MOST_MS:,} ms. The last attempt: {conflict}",
                         position=position,
                     ) from None
             else:
                 return
             await (self._catch_up(call) if position is None else self._state.wait_for(position))
+            waiting_ms = clock() - began_ms
             if pause_ms := delay_ms(conflicts, write_ms, self._runtime.random()):
                 await self._runtime.sleep_ms(pause_ms)
 

@@ -40,11 +40,14 @@ class Condition:
         boundaries: its bookmark, by the number of the partition. Each has its origin.
         reads: None stands for all keys.
         size_bytes: what it takes in a queue.
+        waited_ms, reserve_ms: as in ``UrgentBookmark``, or 0.
     """
 
     boundaries: Mapping[int, Boundary]
     reads: Sequence[bytes] | None
     size_bytes: int
+    waited_ms: int = 0
+    reserve_ms: int = 0
 
     def boundary(self, number: int) -> Boundary:
         """Return that in a partition, or else any, which that partition's leader refuses."""
@@ -60,6 +63,19 @@ class Condition:
         """Return the keys that it names, and those of its messages."""
         written = [item.key for item in messages if not isinstance(item, bytes) and item.key]
         return [*written, *self.reads] if self.reads else written
+
+
+class UrgentBookmark(str):
+    """The bookmark of a call of ``transact`` that has lost several times [C1264].
+
+    Attributes:
+        waited_ms: how long ago that call began.
+        reserve_ms: for how long the leader is to reserve its keys if it loses again, or 0.
+    """
+
+    __slots__ = ("reserve_ms", "waited_ms")
+    waited_ms: int
+    reserve_ms: int
 
 
 Call = tuple[int, int, Condition]
@@ -85,13 +101,14 @@ def condition_of(
         raise InvalidRequest("reads needs unchanged_since: give the bookmark of what you have read")
     else:
         raise InvalidRequest(f"unchanged_since is a bookmark or a Position, not {brief(since)}")
+    urgency = (since.waited_ms, since.reserve_ms) if isinstance(since, UrgentBookmark) else (0, 0)
     if reads == () and count <= MOST_KEYS:
-        return Condition(boundaries, (), CONDITION_BYTES)
+        return Condition(boundaries, (), CONDITION_BYTES, *urgency)
     keys = None if reads == "all" else _keys_of(reads, settings)
     if (total := count + len(keys or ())) > MOST_KEYS:
         raise InvalidRequest(too_many_keys(total))
     own_bytes = READ_BYTES * len(keys) + sum(map(len, keys)) if keys else 0
-    return Condition(boundaries, keys, CONDITION_BYTES + own_bytes)
+    return Condition(boundaries, keys, CONDITION_BYTES + own_bytes, *urgency)
 
 
 @lru_cache(maxsize=PARSED_BOOKMARKS)
@@ -143,7 +160,8 @@ def home_of(keys: Sequence[bytes], condition: Condition, count: int, name: str) 
         raise InvalidRequest(
             f"channel {name!r}: the keys of a condition must belong to one partition, but "
             f"{brief(key)} is in partition {one} and {brief(other_key)} in {other}. Nothing was "
-            "written: keep such keys in one partition, with channel.partition(number).producer()"
+            "written: give related rows one key, or place the keys yourself, in a channel that sends "
+            "all its conditions with channel.partition(number).producer()"
         )
     if not homes and len(condition.boundaries) > 1:
         raise InvalidRequest(

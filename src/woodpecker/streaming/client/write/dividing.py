@@ -1,7 +1,8 @@
 """The rule by which an invalid message fails alone, although it shared a batch with other calls.
 
 A leader refuses a whole batch, and does not say which message is at fault. The calls without
-a key fail if that was the reason. Otherwise the batch is halved, until the invalid call is alone.
+a key, or with one of another partition, fail if that was the reason.
+Otherwise the batch is halved, until the invalid call is alone.
 If conditions were the reason, the calls that have such a condition fail.
 """
 
@@ -9,8 +10,10 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 from woodpecker.streaming.client.write.conditions import Call
+from woodpecker.streaming.client.write.failed_keys import key_of
 from woodpecker.streaming.client.write.in_flight import NO_TXN, Draft
-from woodpecker.streaming.core.refusals import CONDITIONAL, FOREIGN, ErrorCode, Refusal
+from woodpecker.streaming.core.channels.partitioning import partition_of
+from woodpecker.streaming.core.refusals import CONDITIONAL, FOREIGN, STRAY_KEY, ErrorCode, Refusal
 from woodpecker.streaming.message_columns import MISSING_KEY
 
 
@@ -36,11 +39,14 @@ def divide(
         return None
     if not refusal.reason:
         return [(), calls[: len(calls) // 2], calls[len(calls) // 2 :]]
-    if refusal.reason != MISSING_KEY:
+    keys = [*map(key_of, draft.messages)]
+    if refusal.reason == MISSING_KEY:
+        fits = [*map(bool, keys)]
+    elif refusal.reason == STRAY_KEY:
+        fits = [not key or partition_of(key, refusal.actual) == number for key in keys]
+    else:
         return None  # the other reasons concern the channel or the leader
-    has_key = [not isinstance(item, bytes) and bool(item.key) for item in draft.messages]
-    is_valid = [all(has_key[first:end]) for first, end in pairwise([*firsts, len(has_key)])]
-    return _by_validity(is_valid)
+    return _by_validity([all(fits[first:end]) for first, end in pairwise([*firsts, len(fits)])])
 
 
 def _refused_conditions(calls: Sequence[Call], number: int, refusal: Refusal) -> set[int]:

@@ -110,15 +110,22 @@ class Draft:
         return self.sequence < 0 and self.txn == NO_TXN and not (self.ephemeral or self.conditions)
 
     def conditional_frame(
-        self, session: int, origin: PartitionId, grant_tick: int
+        self, session: int, origin: PartitionId, grant_tick: int, *, is_whole: bool
     ) -> ConditionalBatch:
         """Return the frame in which a draft with conditions is sent."""
+        calls = self.conditions or ()
+        waits_ms = [own.waited_ms for _, _, own in calls]
+        urgent = waits_ms.index(max(waits_ms))
         return ConditionalBatch(
             session=session,
             sequence=self.sequence,
             vcid=origin.vcid,
             messages=to_columns(self.messages),
-            conditions=columns_of(self.conditions or (), origin.number),
+            conditions=columns_of(calls, origin.number),
+            is_whole_channel=is_whole,
+            urgent=urgent,
+            waited_ms=waits_ms[urgent],
+            reserve_ms=calls[urgent][2].reserve_ms,
             divided_by=self.divided_by,
             grant_tick=grant_tick,
         )

@@ -125,7 +125,7 @@ class PartitionedProducer(Producer):
         self._readiness.is_doubtful = True
         for part in self._parts:
             session = part.session
-            session.divided_by = len(self._parts)
+            session.divided_by, session.is_whole_channel = len(self._parts), True
             session.window.follows_growth, session.on_outdated = self.name is None, self._on_growth
         if added:
             self._at = int(self._env.runtime.random() * len(self._parts))

@@ -20,6 +20,7 @@ from woodpecker.streaming.client.write import merging
 from woodpecker.streaming.client.write.in_flight import CUT_BYTES, RETRY_MS, BatchVerdict, Draft
 from woodpecker.streaming.client.write.session import AttachState, ProducerSession
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.write.condition_columns import BELOW_LEVEL
 from woodpecker.streaming.frames import (
     Ack,
     Attached,
@@ -60,6 +61,7 @@ class _Link:
             ready.batch_max_bytes or merging.MOST_BYTES,
             ready.message_max_bytes or merging.MOST_BYTES,
         )
+        self.guards_keys = ready.guards_keys
         self.out_bytes = 0
         self.next_at_ms = 0.0  # when the rate allows the next new batch
         # Once this is set, nothing more is sent, and the link only waits for responses.
@@ -285,7 +287,8 @@ class ProduceLane:
             self._dirty[number] = None
             if is_merging:
                 session.merge(draft, self._merge_limits(merged_bytes))
-            return self._launch(link, session, draft, now_ms), None
+            if frame := self._launch(link, session, draft, now_ms):
+                return frame, None
         return None, min(pauses, default=None)
 
     def _may_attach(self, session: ProducerSession, now_ms: float, pauses: list[float]) -> bool:
@@ -314,7 +317,7 @@ class ProduceLane:
 
     def _launch(
         self, link: _Link, session: ProducerSession, draft: Draft, now_ms: float
-    ) -> ProduceUp:
+    ) -> ProduceUp | None:
         if draft.sequence < 0 and link.rate_bytes_s > 0:
             took_ms = draft.size_bytes / link.rate_bytes_s * 1000
             link.next_at_ms = max(now_ms, link.next_at_ms) + took_ms
@@ -322,7 +325,15 @@ class ProduceLane:
         link.launched(session.number, draft.size_bytes)
         if not draft.conditions:
             return draft.frame(session.number, session.vcid, session.grant_tick)
-        return draft.conditional_frame(session.number, session.origin, session.grant_tick)
+        frame = draft.conditional_frame(
+            session.number, session.origin, session.grant_tick, is_whole=session.is_whole_channel
+        )
+        if link.guards_keys or not frame.needs_agreement:
+            return frame
+        # An older leader would judge the conditions without that agreement.
+        refused = BatchRefused(session=session.number, sequence=draft.sequence, refusal=BELOW_LEVEL)
+        self._on_refused(link, refused)
+        return None
 
     # --- responses ---
 

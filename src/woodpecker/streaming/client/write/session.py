@@ -219,6 +219,7 @@ class ProducerSession:
         obstacle: the last refusal other than GAP, which is why later batches get GAP.
         submissions, failed_keys: keep the failures of ``submit``. Its producer replaces them.
         divided_by: the number of partitions by which new calls divide their keys, or 0 [C961].
+        is_whole_channel: its producer takes each key's partition from the key alone [C1239].
         on_outdated: tells its producer that the leader has refused that number.
         queued_calls: counts the calls that were queued, other than aborts.
     """
@@ -249,6 +250,7 @@ class ProducerSession:
         self.submissions = env.senders.new_submissions()
         self.failed_keys = FailedKeys(self.submissions)
         self.queued_calls = self.divided_by = 0
+        self.is_whole_channel = False
         self.on_outdated: Callable[[], object] = int
         self._follows_credit = True
         self.new_future: Callable[[], asyncio.Future[Any]]

@@ -4,10 +4,18 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
+from woodpecker.streaming.core.features import KEY_GUARDS, needs_level
+from woodpecker.streaming.core.refusals import CONDITIONAL, ErrorCode, Refusal
+
 MOST_CONDITIONS = 1_024  # of one batch, whose column must hold a verdict for each
 MOST_KEYS = 10_000  # the messages and the reads of one batch together
 SHARED_MAX_BYTES = 1 << 20  # of a batch that may be written in part
 ALL_KEYS = -1
+BELOW_LEVEL = Refusal(
+    kind=ErrorCode.INVALID,
+    message=needs_level("unchanged_since on a producer of several partitions", KEY_GUARDS),
+    reason=CONDITIONAL,
+)
 
 Verdict = tuple[int, int, int]
 """A conflict: the number of the condition, and the seq and index of its cause, or -1 and 0."""

@@ -194,6 +194,12 @@ def kept_messages(conditions: Conditions, verdicts: Sequence[Verdict], count: in
     return [*kept, *range(at, count)]
 
 
+def keys_of_call(conditions: Conditions, number: int, keys: Sequence[bytes]) -> list[bytes]:
+    """Return the keys that one call covers. An empty one stands for all."""
+    first = conditions.firsts[number]
+    return [*keys[first : first + conditions.counts[number]], *_reads(conditions)[number]]
+
+
 def with_verdicts(
     admit: Admit, verdicts: Sequence[Verdict], *, count: int, size_bytes: int, type_: str
 ) -> Admit:

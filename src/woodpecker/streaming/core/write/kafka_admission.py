@@ -47,7 +47,7 @@ def validate_records(
     records: Records,
     *,
     tick: int,
-    over_quota: Refusal | None = None,
+    barred: Refusal | None = None,
     held_back: tuple[int, int] | None = None,
     ahead_max_ms: int = AHEAD_MS,
     wall_us: int = 0,
@@ -59,7 +59,7 @@ def validate_records(
     later ones, and one with acks=0 would not send it again at all.
 
     Args:
-        over_quota: why a quota on stored bytes keeps the batch out, if one does.
+        barred: why a quota on stored bytes or a guard of keys keeps the batch out, if one does.
         held_back: the epoch and sequence number of this producer's oldest batch that was refused
             temporarily on the same connection.
         ahead_max_ms: how far a record's time may be ahead of the tick or ``wall_us``, whichever is
@@ -85,8 +85,8 @@ def validate_records(
             f"message.timestamp.after.max.ms is {ahead_max_ms}"
         )
         refusal = Refusal(kind=ErrorCode.INVALID, message=text, reason=BAD_TIME)
-    elif over_quota is not None:
-        refusal = over_quota
+    elif barred is not None:
+        refusal = barred
     else:
         return records
     return Refuse(refusal=refusal, rests_on=fold.next_seq)

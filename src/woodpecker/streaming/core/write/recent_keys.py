@@ -3,7 +3,7 @@
 - [C1231] The table begins at a partition's first conditional write under this leader, and is never
   stored. It knows up to where it may have missed or forgotten a write, and proves nothing below that.
 - [C1232] A write whose keys the table was not told counts for every key. So does a message without
-  a key. A transaction counts at its commit.
+  a key. A transaction counts at its commit, and one of Kafka also at each of its batches.
 - [C1233] Keys are stored as hashes. Of two keys with one hash the later write stands for both, so
   a collision can only cause a conflict.
 
@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Container, Sequence
 from itertools import count
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data
+from woodpecker.streaming.core.txn.records import Marker
 
 LEAST_KEYS = 100_000  # a table covers so many, and holds up to twice as many
 KEY_BYTES = 128  # two integers, and their place in a dictionary that has just grown
@@ -59,7 +60,8 @@ class RecentKeys:
         self._new: dict[int, int] = {}
         self._old: dict[int, int] = {}
         self._old_last = 0  # no write in ``_old`` ends above it
-        self._open: dict[int, list[int]] = {}  # the keys of open transactions, by their ids
+        # The keys of open transactions, by their first seq. For Kafka's, that is inverted.
+        self._open: dict[int, list[int]] = {}
         self._open_keys = 0
 
     @property
@@ -105,7 +107,7 @@ class RecentKeys:
             self.add(keys, meta.seq)
             return
         if data.begin:
-            for ended in [txn for txn in self._open if txn not in open_txns]:
+            for ended in [txn for txn in self._open if txn >= 0 and txn not in open_txns]:
                 self._take_open(ended)
             self._open[data.txn] = []
         if (held := self._open.get(data.txn)) is None:
@@ -118,6 +120,29 @@ class RecentKeys:
             self._take_open(data.txn)
         if data.commit and all(delivered := held[:1] if data.join else held):
             self._put(delivered, end_at(meta.end - 1, 1), 1)
+
+    def note_records(self, seq: int, hashes: Sequence[int], txn: int) -> None:
+        """Note a Kafka batch that was just sequenced.
+
+        Args:
+            hashes: one for each record, or none unless all keys are known.
+            txn: the first seq of its transaction, or -1.
+        """
+        self._put(hashes, end_at(seq, 1), 1)
+        if txn == seq:
+            self._open[~txn] = []
+        if txn >= 0 and (held := self._open.get(~txn)) is not None:
+            held += hashes
+            self._open_keys += len(hashes)
+            if not hashes or self._open_keys > self._least:
+                self._take_open(~txn)
+
+    def note_marker(self, seq: int, marker: Marker) -> None:
+        """Note the end of a Kafka transaction, which was just sequenced."""
+        if marker.first_seq >= 0 and (held := self._open.get(~marker.first_seq)) is not None:
+            self._take_open(~marker.first_seq)
+            if marker.is_commit:
+                self._put(held, end_at(seq, 1), 0)
 
     def shrink(self) -> None:
         """Give up some memory, but keep the newest keys as long as there are others."""

@@ -22,6 +22,7 @@ from woodpecker.streaming.frames import Attach, Attached, BatchRefused, ProduceD
 from woodpecker.streaming.node.forwarding.children import Children, Hello, unreachable
 from woodpecker.streaming.node.forwarding.stream import ForwardingStream
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.write.conditional import level_refusal
 from woodpecker.streaming.ports import Stream
 
 
@@ -108,13 +109,18 @@ class ForwardingProduce(ForwardingStream[ProduceDown, ProduceUp]):
         return aliases
 
     async def _batch(self, batch: frames.Batch | frames.ConditionalBatch) -> ProduceUp | None:
-        # Below that level, a child's leader may be too old to answer such a batch.
+        too_early = None
+        if isinstance(batch, frames.ConditionalBatch):
+            # Below that level, a child's leader may be too old to guard its keys.
+            too_early = await level_refusal(self._leader, batch)
         if batch.session in self._sessions and self._sessions[batch.session].attaching:
             await self._wait_for_answers(batch.session)
         session, log = self._sessions.get(batch.session), self._log_of(batch.vcid)
         if session is None:
             text = f"session {batch.session} was not attached"
             refusal = Refusal(kind=ErrorCode.INVALID, message=text)
+        elif too_early is not None:
+            refusal = too_early
         elif (alias := session.aliases.get(log)) is None or 0 <= batch.sequence < -alias.shift:
             text = (
                 f"since a split, channel {batch.vcid} is in a log that does not know this producer "

@@ -20,6 +20,7 @@ from woodpecker.streaming.core.txn import participant as rules
 from woodpecker.streaming.core.txn.coordinator import BAD_STATE, Holder, concurrent
 from woodpecker.streaming.core.txn.participant import Verified
 from woodpecker.streaming.core.txn.records import (
+    Marker,
     Participant,
     PendingOffset,
     Target,
@@ -27,6 +28,7 @@ from woodpecker.streaming.core.txn.records import (
     in_parts,
 )
 from woodpecker.streaming.core.write.admission import read_only
+from woodpecker.streaming.core.write.recent_keys import RecentKeys
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.peers import LAST_TIMEOUT_MS, Peers
 from woodpecker.streaming.node.txn.writing import hurry, hurry_if_spanning, prove
@@ -181,7 +183,12 @@ def _mark(
     leader: PchannelLeader, target: Target, producer: int, number: int, *, is_commit: bool
 ) -> bool:
     marker = rules.marker_for(leader.sequencer.fold, target, producer, number, is_commit=is_commit)
-    if marker is not None:
+    tables = leader.key_tables
+    if isinstance(marker, Marker) and isinstance(target, int) and target in tables.by_vcid:
+        table = tables.current(target)
+        seq = leader.write_record(marker, vcid=target).seq
+        tables.tell(RecentKeys.note_marker, table, seq, marker)
+    elif marker is not None:
         leader.write_record(marker, vcid=0 if isinstance(target, str) else target)
     return marker is not None
 

@@ -239,6 +239,7 @@ class Upkeep:
     def _show(self) -> None:
         leader = self._leader
         leader.archive.figures.count()
+        leader.key_tables.recount_verdicts()
         leader.counts.tell()
         if not leader.counts.is_silent:
             leader.counts.show_archive(leader.archive.figures, leader.archive.written_bytes)

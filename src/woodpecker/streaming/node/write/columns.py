@@ -42,6 +42,7 @@ class Prepared(Struct, gc=False):
         type: the type that all messages share, or "".
         extra_bytes: the memory that it takes beyond its cost.
         letters_of: the channels whose dead letters its messages claim to be.
+        guarded_for: a number of partitions by which no key was found to be stray, or 0.
     """
 
     messages: Messages
@@ -51,6 +52,7 @@ class Prepared(Struct, gc=False):
     headers: Sequence[EntryHeaders] | None = None
     extra_bytes: int = 0
     letters_of: Collection[bytes] = ()
+    guarded_for: int = 0
 
 
 def prepare(messages: Messages, settings: StreamSettings) -> Prepared | None:

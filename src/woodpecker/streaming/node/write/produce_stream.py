@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import field, replace
 
 from msgspec import structs
 
@@ -31,7 +31,6 @@ from woodpecker.streaming.core.write.admission import (
     too_large,
     write_refusal,
 )
-from woodpecker.streaming.core.write.condition_columns import Conditions
 from woodpecker.streaming.core.write.credit import usual_credit
 from woodpecker.streaming.core.write.orders import (
     AttachedAs,
@@ -46,6 +45,7 @@ from woodpecker.streaming.core.write.producer_names import (
     in_channel,
     name_of,
 )
+from woodpecker.streaming.core.write.recent_keys import RecentKeys
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import FRAME_BYTES
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Ephemeral
@@ -67,6 +67,7 @@ LATER_MS = 100
 # A batch takes about this long on the event loop, and a microsecond more for so many bytes.
 BATCH_US, BYTES_PER_US = 60, 256
 ATTACH_US = 60
+GROWING = Refusal(kind=ErrorCode.LATER, message="partitions are being added", after_ms=LATER_MS)
 STAND_IN_S = 0.3  # well below the shortest keep-alive of a transaction
 
 
@@ -77,6 +78,7 @@ class _Session:
     producer: str
     epoch: int
     writer: Writer
+    delays: conditional.Delays = field(default_factory=conditional.Delays)
 
 
 class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
@@ -105,7 +107,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         self._is_closing = False
         self._is_queued = False
         self._standing_in: asyncio.TimerHandle | None = None
-        self._quotas = leader.context.quotas
+        self._quotas, self._reserved = leader.context.quotas, leader.reservations.by_vcid
         self._client = object()  # stands for this stream in the shares of a rate, which outlive it
         self._work = WorkBudget(self._scheduler)
         self._awaiting_proof: list[Answer] = []  # refusals that wait for a proof of ownership
@@ -120,6 +122,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             batch_max_bytes=settings.batch_max_bytes,
             message_max_bytes=settings.message_max_bytes,
             judges_conditions=True,
+            guards_keys=True,
         )
         if self._memory is not None:
             self._memory.on_delay = self._keep_all_alive
@@ -204,6 +207,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
     async def _batch_after_waits(self, batch: frames.Batch) -> None:
         leader, authorizer = self._leader, self._channel_authorizer
         prepared = prepare(batch.messages, leader.settings) or await self._prepare(batch.messages)
+        await conditional.check_keys(leader, batch.vcid, prepared, self._work)
         await self._take_turn(Kind.PRODUCE, _cost_us(prepared))
         fold = leader.sequencer.fold
         if authorizer.is_undecided(Action.WRITE, fold, batch.vcid):
@@ -221,11 +225,21 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         )
         await self._take_turn(Kind.PRODUCE, _cost_us(prepared) + conditional.time_us(conditions))
         await authorizer.look_up(leader.context.catalog, fold, batch.vcid)
+        unagreed = None
+        if not (prepared.problem or self._denial_of_conditions(batch.vcid)):
+            unagreed = await conditional.seek_agreement(leader, frame)
+            await conditional.check_keys(leader, batch.vcid, prepared, self._work)
         await leader.wait_for_room(prepared.cost_bytes)
-        denied = authorizer.problem(Action.WRITE, fold, batch.vcid)
-        if denied is None and (unread := authorizer.problem(Action.READ, fold, batch.vcid)):
-            denied = conditional.without_read(unread)
-        self._batch(batch, prepared, leader.sequencer.read_clock(), denied, conditions)
+        denied = self._denial_of_conditions(batch.vcid)
+        asked = conditional.Conditional(frame, unagreed or GROWING)
+        self._batch(batch, prepared, leader.sequencer.read_clock(), denied, asked)
+
+    def _denial_of_conditions(self, vcid: int) -> Refusal | None:
+        authorizer, fold = self._channel_authorizer, self._leader.sequencer.fold
+        if denied := authorizer.problem(Action.WRITE, fold, vcid):
+            return denied
+        unread = authorizer.problem(Action.READ, fold, vcid)
+        return unread and conditional.without_read(unread)
 
     async def _prepare(self, messages: frames.Messages) -> Prepared:
         steps = preparing(messages, self._leader.settings)
@@ -352,7 +366,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
 
     def _batch(
         self, batch: frames.Batch, prepared: Prepared, now: ClockReading, denied: Refusal | None,
-        conditions: Conditions | None = None,
+        conditions: conditional.Conditional | None = None,
     ) -> None:  # fmt: skip
         """Judge, sequence, fold and submit a batch in one step [C5]. This is the hot path."""
         leader, cost, count = self._leader, prepared.cost_bytes, len(batch.messages.payloads)
@@ -379,15 +393,10 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         )
         judged = judge(fold, asked, tick=tick, pressure=pressure, settings=leader.settings)
         if type(judged) is Admit and malformed is None:
-            if conditions is None:
+            if conditions is None and vcid not in fold.key_guards and vcid not in self._reserved:
                 self._write(batch, judged, prepared, now, session)
-            elif refusal := condition_rules.misplaced(fold, vcid, leader.history, conditions):
-                leader.counts.refused(refusal)
-                refuse = Refuse(refusal=refusal, rests_on=fold.next_seq)
-                self._refuse_if_owner(batch.session, batch.sequence, refuse, cost)
             else:
-                admit, left = conditional.decide(leader, judged, prepared, conditions)
-                self._write(batch, admit, left, now, session)
+                self._write_by_keys(batch, judged, prepared, now, session, conditions)
         elif isinstance(judged, Repeat):
             # A duplicate gets its first result even if it is malformed now [C4].
             leader.counts.repeat()
@@ -399,6 +408,19 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         elif isinstance(judged, Refuse):
             leader.counts.refused(judged.refusal)
             self._refuse_if_owner(batch.session, batch.sequence, judged, cost)
+
+    def _write_by_keys(
+        self, batch: frames.Batch, admit: Admit, prepared: Prepared, now: ClockReading, by: _Session,
+        conditions: conditional.Conditional | None,
+    ) -> None:  # fmt: skip
+        """Write an admitted batch as far as its conditions, a guard and reservations allow."""
+        left = conditional.judge_keys(self._leader, batch, admit, prepared, by.delays, conditions)
+        if isinstance(left, Refuse):
+            self._refuse_if_owner(batch.session, batch.sequence, left, prepared.cost_bytes)
+            return
+        self._write(batch, *left, now, by)
+        if left[0] is not admit:
+            self._leader.key_tables.count_verdicts(by.producer)
 
     def _problem(
         self, batch: frames.Batch, size: int, denied: Refusal | None, malformed: Refusal | None
@@ -438,7 +460,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             sequencer.after_all(lambda _: answer(refusal))
             return
         if table is not None:
-            tables.note(table, meta, prepared.messages.keys)
+            tables.tell(RecentKeys.note, table, meta, prepared.messages.keys, sequencer.fold.open)
         ack = _ack(batch, sequencer.fold.sessions[data.producer].results[-1])
         if data.number >= 0 and isinstance(written := meta.column.body, Data):
             leader.timers.wrote(written)
