@@ -456,6 +456,7 @@ class PchannelStatus:
     disk: DiskStatus | None = None  # None in a bucket
     holders: Sequence[RetentionHolder] = ()  # the few that hold back the most
     unadopted: int = 0  # the subscriptions that still hold messages for replicas of 0.6.0
+    passed_replicas: Sequence[int] = ()  # the first vcids that lack messages which a replica holds
     with_dead_letters: Sequence[str] = ()  # a partition of each of the first few such channels
 
 
@@ -548,12 +549,16 @@ class MapChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """Client: what it met at that owner; ``resend_map`` asks for the whole map."""
+    """Client: what it met at that owner; ``resend_map`` asks for the whole map.
+
+    With ``connection`` it only names its stream, for the leases that end with that.
+    """
 
     pchannel: str = ""
     term: int = 0
     kind: str = ""
     resend_map: bool = False
+    connection: str = ""
 
 
 ProduceUp = ProduceHello | Attach | Batch | ConditionalBatch | KeepAlive | Close

@@ -47,6 +47,7 @@ RECORD = ReplicaRecord(
 )  # fmt: skip
 
 _ENDED = asked.SaveEnded(
+    repeats=1,
     outcome=asked.LATE,
     problem="its lease has ended",
     newest=replace(HEAD, objects=(), root=b""),
@@ -73,7 +74,7 @@ _FAULT = asked.SnapshotFault(number=8, problem="its head is missing", is_damage=
 SAMPLES: tuple[tuple[Request[Any], object], ...] = (
     (asked.RegisterReplica(replica=_REF, keep=KeepOptions(history_s=0)), Done()),
     (
-        asked.BeginLoad(replica=_REF, session="s", skip=[9], until_us=1_001, until=_POSITIONS),
+        asked.BeginLoad(replica=_REF, session="s", skip=[9], until_us=1_001, until=_POSITIONS, node="n", connection="c"),
         asked.LoadBegun(head=HEAD, listed=3, faults=[_FAULT]),
     ),
     (asked.EndLoad(replica=_REF, session="s"), Done()),

@@ -108,6 +108,7 @@ STATUS = frames.PchannelStatus(
     slowed_bytes_s=1 << 20,
     slowed_by_disk=True,
     with_dead_letters=["jobs:1"],
+    passed_replicas=[7],
     holders=[
         frames.RetentionHolder(
             channel="orders", subscription="mailer", size_bytes=6, replica="r", removal="a trim"
@@ -339,6 +340,7 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
 DISCOVER_UP: tuple[frames.DiscoverUp, ...] = (
     frames.DiscoverHello(client="c", features=2),
     frames.Report(pchannel="p0", term=3, kind="moved"),
+    frames.Report(connection="c"),
     frames.Report(resend_map=True),
     frames.Close(),
 )

@@ -126,7 +126,7 @@ async def test_a_save_without_room_takes_that_of_a_killed_one_or_writes_nothing(
         return DiskSpace(total_bytes=330, free_bytes=330 - used_bytes, headroom_bytes=100)
 
     monkeypatch.setattr(LocalDisks, "measure", measure)
-    async with Numbers().of(log) as other:
+    async with Numbers().of(log, trim=False) as other:
         assert await other.snapshot() == 20
         await write(log, 10, other)
         with pytest.raises(wp.NotWritten, match="too little room"):

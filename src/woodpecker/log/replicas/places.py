@@ -48,14 +48,14 @@ async def run_here[T](work: Coroutine[Any, Any, T]) -> T:
     return await work
 
 
-async def check_room(env: Environment, manifest: Manifest, need: Need) -> None:
+async def check_room(env: Environment, manifest: Manifest, need: Need, kind: Copy) -> None:
     """Raise NotWritten if the rest of a snapshot would take a server's own room on a local disk."""
     url = manifest.storages[manifest.storage]
     if (disk := await env.disks.measure(url)) is None:
         return
     # How much it must leave depends on its whole size.
     before = replace(disk, free_bytes=disk.free_bytes + need.whole_bytes - need.left_bytes)
-    if not may_copy(before, need.whole_bytes, Copy.SNAPSHOT):
+    if not may_copy(before, need.whole_bytes, kind):
         raise NoRoom(
             f"log {manifest.name!r}: a snapshot of {need.whole_bytes:,} bytes would leave too little "
             f"room in {env.disks.name_of(url)}, so it was not saved. The earlier ones stay valid. "
@@ -69,6 +69,9 @@ class LogPlace:
     Args:
         manifest: the log's, if the caller has just read it.
         confirm: runs the check that follows each write, perhaps in the background.
+
+    Attributes:
+        kind: says how much of a local disk its snapshots may take.
     """
 
     def __init__(
@@ -81,7 +84,9 @@ class LogPlace:
         *,
         manifest: Manifest | None = None,
         confirm: Run = run_here,
+        kind: Copy = Copy.SNAPSHOT,
     ) -> None:
+        self.kind = kind
         self._env = env
         self._log = log
         self._log_id = log_id
@@ -113,7 +118,7 @@ class LogPlace:
 
     async def _put(self, name: str, data: Buffer, need: Need) -> None:
         manifest = await self._known()
-        await check_room(self._env, manifest, need)
+        await check_room(self._env, manifest, need, self.kind)
         await self._objects.put_unconfirmed(name, data, manifest)
         await self._confirm(self._objects.confirm(name, manifest))
 

@@ -25,6 +25,7 @@ from woodpecker.log.replicas.places import Need, check_room
 from woodpecker.log.replicas.snapshot_checks import ADVICE, PARTS_AT_ONCE, read_parts
 from woodpecker.log.replicas.window import Window, off_loop
 from woodpecker.log.rules import snapshots
+from woodpecker.log.rules.disk_space import Copy, snapshot_kind
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.service_logs import check_free
@@ -40,7 +41,7 @@ _log = logging.getLogger("woodpecker.replica")
 
 
 async def upload(
-    env: Environment, log: str, log_id: str, replica: str, seq: int, file: SnapshotFile
+    env: Environment, log: str, log_id: str, replica: str, seq: int, file: SnapshotFile, kind: Copy
 ) -> StoredSnapshot:
     """Store a file as the parts of a snapshot, or else delete those that were stored [C1071].
 
@@ -52,7 +53,7 @@ async def upload(
     if not (size_bytes := file.seek(0, SEEK_END)):
         raise wrote_nothing("save")
     manifest = await env.catalog.read(log, log_id=log_id)
-    await _make_room(env, manifest, replica, size_bytes)
+    await _make_room(env, manifest, replica, size_bytes, kind)
     objects, token, digest = LogObjects(env, log, log_id), env.runtime.token(), Checksum()
     parts, begun, left_bytes = -(-size_bytes // PART_BYTES), list[str](), size_bytes
 
@@ -65,7 +66,7 @@ async def upload(
         nonlocal left_bytes
         if part:
             # Others write to the same disk meanwhile.
-            await check_room(env, manifest, Need(left_bytes, size_bytes))
+            await check_room(env, manifest, Need(left_bytes, size_bytes), kind)
         begun.append(name := snapshots.part_name(replica, seq, token, part))
         await objects.put(name, data, storage=manifest.storage)
         left_bytes -= len(data)
@@ -88,20 +89,22 @@ async def upload(
     return StoredSnapshot(seq=seq, token=token, parts=parts, digest=digest.hex)
 
 
-async def _make_room(env: Environment, manifest: Manifest, replica: str, size_bytes: int) -> None:
+async def _make_room(
+    env: Environment, manifest: Manifest, replica: str, size_bytes: int, kind: Copy
+) -> None:
     """Delete what killed savers have left. Raises: NotWritten: the snapshot does not fit."""
     # A small one saves the request. Once it is listed, earlier leftovers become garbage [C253].
     if size_bytes > PART_BYTES:
         await leftovers.remove_abandoned(env, manifest, snapshots.prefix_of(replica))
     try:
-        await check_room(env, manifest, Need(size_bytes, size_bytes))
+        await check_room(env, manifest, Need(size_bytes, size_bytes), kind)
     except NotWritten:
         every = snapshots.OBJECT_PREFIX
         remove = partial(leftovers.remove_abandoned, env, manifest, every, IDLE_ON_FULL_DISK_MS)
         if await remove():
             await env.runtime.sleep_ms(IDLE_ON_FULL_DISK_MS)
             await remove()
-        await check_room(env, manifest, Need(size_bytes, size_bytes))
+        await check_room(env, manifest, Need(size_bytes, size_bytes), kind)
 
 
 class SnapshotStore:
@@ -147,7 +150,8 @@ class SnapshotStore:
         self, seq: int, file: SnapshotFile, keep: int, damaged: StoredSnapshot | None
     ) -> None:
         """Upload a snapshot, and list it unless somebody has listed one as new meanwhile [C252]."""
-        new = await upload(self._env, self._log, self._log_id, self._name, seq, file)
+        kind = snapshot_kind(frees_messages=self._trims)
+        new = await upload(self._env, self._log, self._log_id, self._name, seq, file, kind)
         new = replace(new, losses=self._losses or 0)
         parts = snapshots.part_names(self._name, new)
         discard = partial(leftovers.discard, self._env, self._log, self._log_id, parts)

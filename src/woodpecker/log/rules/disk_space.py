@@ -189,9 +189,16 @@ class Copy(Enum):
     """The kinds of copies, from the one that may use the most space to the one that may use least."""
 
     REWRITE = auto()  # a merge, move or compaction, which replaces objects that then go
-    BULK = auto()  # a round, a large slice or a restore
-    SNAPSHOT = auto()  # of a replica, which frees messages only if it trims them
+    BULK = auto()  # a round, a large slice, a restore, or a snapshot that lets messages go
+    SNAPSHOT = auto()  # of a replica, if it lets no message go
     JOIN = auto()  # it frees nothing
+
+
+def snapshot_kind(*, frees_messages: bool, replaces_one: bool = False) -> Copy:
+    """Return how far a snapshot may fill a disk. One that lets messages go may use the reserve."""
+    if not frees_messages:
+        return Copy.SNAPSHOT
+    return Copy.REWRITE if replaces_one else Copy.BULK
 
 
 def may_copy(disk: DiskSpace, size_bytes: int, kind: Copy) -> bool:

@@ -279,8 +279,8 @@ def _of_holders(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
         if hold.kind is HolderKind.REPLICA and removal == Removal.REPLICA_TRIM:
             why = "since its oldest snapshot"
             advice = (
-                "Start a node that saves with trim=True, which keeps its state and works even on "
-                "a full disk, or delete the replica if nobody needs its state."
+                "Let a node with trim=True save, for which it may use the disk's reserve, "
+                "or delete the replica if nobody needs its state."
             )
         elif removal == Removal.MIRROR:
             why = "that the mirror's source has removed"

@@ -13,6 +13,7 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, AssignmentMap
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.replicas.limits import MOST_SESSION_CHARS
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.frames import (
     Close,
@@ -56,6 +57,10 @@ class Publisher:
     def streams(self) -> int:
         """How many follow."""
         return len(self._followers)
+
+    def connections(self) -> set[str]:
+        """Return the names that the followers have given their streams."""
+        return {follower.connection for follower in self._followers.values()}
 
     def show(self, entry: MapEntry) -> None:
         """The pchannel is so; nothing happens if it was so already."""
@@ -144,6 +149,7 @@ class _Follower:
         self._stream = stream
         self._wants_whole = True
         self._is_over = False
+        self.connection = ""
         self.wake = asyncio.Event()
 
     async def read(self, on_report: Callable[[Report], None]) -> None:
@@ -155,6 +161,8 @@ class _Follower:
                 if isinstance(frame, Report) and frame.resend_map:
                     self._wants_whole = True
                     self.wake.set()
+                elif isinstance(frame, Report) and frame.connection:
+                    self.connection = frame.connection[:MOST_SESSION_CHARS]
                 elif isinstance(frame, Report):
                     on_report(frame)
         except Refused:

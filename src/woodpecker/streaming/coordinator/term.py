@@ -100,7 +100,13 @@ class CoordinatorTerm:
         )
         catalog = self.channels.catalog
         self.replicas = Replicas(
-            context, catalog, owners, Holds(catalog, owners), self.membership.quotas
+            context,
+            catalog,
+            owners,
+            Holds(catalog, owners),
+            self.membership.quotas,
+            self.membership.all_statuses,
+            self.publisher.connections,
         )
         self.broadcasts = BroadcastManager(context, owners)
         self._cuts = Cuts(context, owners, self.assigner.records, self.membership.is_writing)

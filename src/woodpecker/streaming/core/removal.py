@@ -183,7 +183,7 @@ def release_command(hold: MessageHold, channel: str) -> str:
             words = ["group", "delete", hold.name]
         case HolderKind.REPLICA:
             words = ["replica", "delete", channel, hold.name]
-        case HolderKind.SUBSCRIPTION | HolderKind.QUEUE | HolderKind.SHARE_GROUP:
+        case _:
             words = ["subscription", "delete", channel, hold.name]
     return shlex.join(["woodpecker", *words])
 

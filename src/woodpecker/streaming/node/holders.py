@@ -306,6 +306,13 @@ async def find_holders(leader: PchannelLeader) -> list[RetentionHolder]:
     ]
 
 
+def has_passed_replica(leader: PchannelLeader, vcid: int) -> bool:
+    """Whether a partition has lost messages that a replica holds, so that none may be able to start."""
+    fold = leader.sequencer.fold
+    holds = fold.holds.of(vcid).values()
+    return bool(holds) and leader.starts.durable(vcid).is_missed_from(min(holds))
+
+
 def _kept_in(leader: PchannelLeader, vcid: int) -> Iterator[tuple[MessageHold, Removal, int]]:
     """Yield each hold with a removal that it stops, and the size of what that would remove."""
     fold, now_us = leader.sequencer.fold, leader.sequencer.age_clock_us

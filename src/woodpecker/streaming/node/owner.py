@@ -243,6 +243,7 @@ class PchannelOwner:
             disk=leader.disk.status,
             holders=() if self._upkeep is None else self._upkeep.holders,
             unadopted=0 if self._upkeep is None else self._upkeep.unadopted,
+            passed_replicas=() if self._upkeep is None else sorted(self._upkeep.passed_replicas),
             with_dead_letters=() if self._upkeep is None else self._upkeep.with_dead_letters(),
             splits=len(leader.layout.splits),
             split_state=self._split_state,

@@ -16,6 +16,7 @@ from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.errors import AlreadyExists, NotFound
 from woodpecker.log.cursor import cursors_of
 from woodpecker.log.replicas.places import LogPlace, Need, NoRoom
+from woodpecker.log.rules.disk_space import snapshot_kind
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.snapshot_parts import OBJECT_BYTES
 from woodpecker.streaming.auth.authorizer import PRINCIPAL
@@ -24,10 +25,11 @@ from woodpecker.streaming.codec.replicas import decode_replica
 from woodpecker.streaming.core.access.grants import quotas_of
 from woodpecker.streaming.core.access.quotas import QUOTA, Bucket, read_wait_ms
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.replicas import names
+from woodpecker.streaming.core.replicas import names, rules
 from woodpecker.streaming.core.replicas.records import (
     MOST_OBJECTS,
     WHOLE,
+    KeepPolicy,
     SaveLease,
     SnapshotFolder,
 )
@@ -53,6 +55,8 @@ class _Known(NamedTuple):
 
     prefix: str
     saving: SaveLease | None
+    keep: KeepPolicy
+    replaces_one: bool
     place: LogPlace
     places: dict[SnapshotFolder, LogPlace | None]  # all that may be read, once they are opened
     read_ms: float
@@ -96,6 +100,9 @@ class Parts:
         self._charge_write(channel, size_bytes)
         whole_bytes = max(request.whole_bytes, size_bytes)
         need = Need(min(max(request.left_bytes, size_bytes), whole_bytes), whole_bytes)
+        topic = self._context.catalog.copy.channels.get(channel.topic, channel)
+        frees = rules.frees_messages(known.keep, topic.attributes, topic.retention_age_s)
+        known.place.kind = snapshot_kind(frees_messages=frees, replaces_one=known.replaces_one)
         try:
             await known.place.put(request.part, request.data, need)
         except NoRoom as error:
@@ -174,7 +181,9 @@ class Parts:
             confirm=self._confirm_later,
         )
         places = dict.fromkeys(record.folders) | {SnapshotFolder(prefix=prefix): place}
-        known = self._known[key] = _Known(prefix, record.saving, place, places, began_ms)
+        replaces_one = rules.replaces_one(record, record.keep, 0, env.runtime.now_us())
+        known = _Known(prefix, record.saving, record.keep, replaces_one, place, places, began_ms)
+        self._known[key] = known
         return known
 
     async def _charge_read(self, channel: Channel, size_bytes: int) -> None:
@@ -197,11 +206,13 @@ class Parts:
 
     def _charge_write(self, channel: Channel, size_bytes: int) -> None:
         """Hold saves to the rate of a quota, without taking any of it from the producers."""
-        rules, now_ms = self._context.authorizer.rules, self._context.runtime.monotonic_ms()
-        if rules is None:
+        access, now_ms = self._context.authorizer.rules, self._context.runtime.monotonic_ms()
+        if access is None:
             return
-        self._written = {name: debt for name, debt in self._written.items() if name in rules.quotas}
-        found = quotas_of(rules, channel.name, channel.topic)
+        self._written = {
+            name: debt for name, debt in self._written.items() if name in access.quotas
+        }
+        found = quotas_of(access, channel.name, channel.topic)
         rates = {name: quota.bytes_s for name, quota in found if quota.bytes_s}
         for name, rate in rates.items():
             if wait_ms := read_wait_ms(self._written.setdefault(name, Bucket()), rate, now_ms):

@@ -9,7 +9,7 @@ All may be repeated. Each open replica has a random ``session``, which owns its 
 * **Saving.** ``BeginSave``, then the parts, then ``FinishSave`` or ``AbortSave``.
 * **Reporting.** A client sends one ``ReportReplicas`` for all its replicas every ``REPORT_MS``.
   That renews their leases, which otherwise end after ``LEASE_MS``. Until a node reports another
-  state than LOADING, its lease of ``BeginLoad`` lasts ``LOAD_LEASE_MS``.
+  state than LOADING, its lease of ``BeginLoad`` lasts ``LOAD_LEASE_MS`` if it stays connected.
 
 ``BeginLoad``, ``EndLoad``, ``ReportReplicas`` and ``DescribeReplicas`` need ``read``, and the others
 ``manage``. Below feature level 11, all but the last two are refused with INVALID. They are refused
@@ -117,6 +117,7 @@ class BeginLoad(Request[LoadBegun]):
     Attributes:
         until_us: unless it is 0, the state must have no message with this tick or a later one.
         until: unless it is empty, the state must have nothing at or beyond these positions.
+        connection: what the client has called its Discover stream, with which the lease ends.
     """
 
     replica: ReplicaRef
@@ -124,6 +125,8 @@ class BeginLoad(Request[LoadBegun]):
     skip: Sequence[int] = ()
     until_us: int = 0
     until: Sequence[SnapshotPosition] = ()
+    node: str = ""
+    connection: str = ""
 
 
 @declare(Service.COORDINATOR, needs=Action.READ, channel="replica.channel")
@@ -221,12 +224,14 @@ class SaveEnded:
         sweeps: the service cannot reach a log in another store. So the client lists each of these
             folders that is in its ``snapshots=``, and deletes what ``garbage.garbage`` returns,
             unless a backup holds that log.
+        repeats: the channel has no room, and would get some if the state were saved so many more times.
     """
 
     outcome: str
     problem: str = ""
     newest: SnapshotHead | None = None
     sweeps: Sequence[FolderSweep] = ()
+    repeats: int = 0
 
 
 @declare(

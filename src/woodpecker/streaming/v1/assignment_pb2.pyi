@@ -102,16 +102,18 @@ class Cession(_message.Message):
     def __init__(self, parent: _Optional[str] = ..., child: _Optional[str] = ..., below: _Optional[int] = ..., slots: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Report(_message.Message):
-    __slots__ = ("pchannel", "term", "kind", "resend_map")
+    __slots__ = ("pchannel", "term", "kind", "resend_map", "connection")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     RESEND_MAP_FIELD_NUMBER: _ClassVar[int]
+    CONNECTION_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     kind: str
     resend_map: bool
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., kind: _Optional[str] = ..., resend_map: bool = ...) -> None: ...
+    connection: str
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., kind: _Optional[str] = ..., resend_map: bool = ..., connection: _Optional[str] = ...) -> None: ...
 
 class LocateRequest(_message.Message):
     __slots__ = ("names", "cached")

@@ -159,18 +159,22 @@ class LoadBegun(_message.Message):
     def __init__(self, head: _Optional[_Union[SnapshotHead, _Mapping]] = ..., listed: _Optional[int] = ..., faults: _Optional[_Iterable[_Union[SnapshotFault, _Mapping]]] = ...) -> None: ...
 
 class BeginLoadRequest(_message.Message):
-    __slots__ = ("replica", "session", "skip", "until_us", "until")
+    __slots__ = ("replica", "session", "skip", "until_us", "until", "node", "connection")
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
     SKIP_FIELD_NUMBER: _ClassVar[int]
     UNTIL_US_FIELD_NUMBER: _ClassVar[int]
     UNTIL_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    CONNECTION_FIELD_NUMBER: _ClassVar[int]
     replica: ReplicaRef
     session: str
     skip: _containers.RepeatedScalarFieldContainer[int]
     until_us: int
     until: _containers.RepeatedCompositeFieldContainer[SnapshotPosition]
-    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., session: _Optional[str] = ..., skip: _Optional[_Iterable[int]] = ..., until_us: _Optional[int] = ..., until: _Optional[_Iterable[_Union[SnapshotPosition, _Mapping]]] = ...) -> None: ...
+    node: str
+    connection: str
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., session: _Optional[str] = ..., skip: _Optional[_Iterable[int]] = ..., until_us: _Optional[int] = ..., until: _Optional[_Iterable[_Union[SnapshotPosition, _Mapping]]] = ..., node: _Optional[str] = ..., connection: _Optional[str] = ...) -> None: ...
 
 class EndLoadRequest(_message.Message):
     __slots__ = ("replica", "session")
@@ -235,16 +239,18 @@ class BeginSaveRequest(_message.Message):
     def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., session: _Optional[str] = ..., node: _Optional[str] = ..., keep: _Optional[_Union[KeepOptions, _Mapping]] = ..., known: _Optional[int] = ..., applied: _Optional[_Iterable[_Union[SnapshotPosition, _Mapping]]] = ..., log: _Optional[str] = ..., log_id: _Optional[str] = ..., store: _Optional[str] = ...) -> None: ...
 
 class SaveEnded(_message.Message):
-    __slots__ = ("outcome", "problem", "newest", "sweeps")
+    __slots__ = ("outcome", "problem", "newest", "sweeps", "repeats")
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     NEWEST_FIELD_NUMBER: _ClassVar[int]
     SWEEPS_FIELD_NUMBER: _ClassVar[int]
+    REPEATS_FIELD_NUMBER: _ClassVar[int]
     outcome: str
     problem: str
     newest: SnapshotHead
     sweeps: _containers.RepeatedCompositeFieldContainer[FolderSweep]
-    def __init__(self, outcome: _Optional[str] = ..., problem: _Optional[str] = ..., newest: _Optional[_Union[SnapshotHead, _Mapping]] = ..., sweeps: _Optional[_Iterable[_Union[FolderSweep, _Mapping]]] = ...) -> None: ...
+    repeats: int
+    def __init__(self, outcome: _Optional[str] = ..., problem: _Optional[str] = ..., newest: _Optional[_Union[SnapshotHead, _Mapping]] = ..., sweeps: _Optional[_Iterable[_Union[FolderSweep, _Mapping]]] = ..., repeats: _Optional[int] = ...) -> None: ...
 
 class FinishSaveRequest(_message.Message):
     __slots__ = ("replica", "number", "token", "positions", "messages", "size", "form", "objects", "root")

@@ -17,12 +17,13 @@ from tests.kit.stream_model.logs import EMPTY, Logs
 
 from woodpecker.streaming.core.archive import pacing, timing
 from woodpecker.streaming.core.archive import rules as archive
-from woodpecker.streaming.core.archive.expiry import NOT_HELD, Expiry, limits_of
+from woodpecker.streaming.core.archive.expiry import Expiry, limits_of
 from woodpecker.streaming.core.archive.overlap import Part, Unrecorded
 from woodpecker.streaming.core.archive.records import ArchiveObject, Extension
 from woodpecker.streaming.core.batch_meta import Body, Create, Delete, ExactCut, Keep, Term
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.read.start import moves_start
+from woodpecker.streaming.core.removal import NOT_HELD
 from woodpecker.streaming.core.splits.records import Cede
 from woodpecker.streaming.core.splits.slots import Cession, slot_of
 from woodpecker.streaming.core.write.admission import meta_of

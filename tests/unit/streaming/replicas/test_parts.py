@@ -15,7 +15,7 @@ from woodpecker.streaming.client.replicas.member_place import MemberPlace
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.replicas import names
-from woodpecker.streaming.core.replicas.records import MOST_OBJECTS
+from woodpecker.streaming.core.replicas.records import MOST_OBJECTS, KeepOptions
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.node.parts import LEASE_AGE_MS, Parts
 
@@ -204,7 +204,7 @@ async def test_a_quota_slows_loads_and_saves_but_saves_take_nothing_from_produce
 
 @on_cluster
 async def test_a_save_leaves_the_server_its_room(service, monkeypatch):
-    save = await Save.begin(service)
+    save = await Save.begin(service, keep=KeepOptions())
 
     async def measure(_):
         return DiskSpace(total_bytes=10 << 30, free_bytes=1 << 30, headroom_bytes=128 << 20)

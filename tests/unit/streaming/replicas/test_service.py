@@ -475,7 +475,9 @@ async def test_a_deposed_coordinator_does_not_act_on_what_it_remembers(service, 
     keeper = await term.replicas.keeper(late.ref)
     request = await late.upload(await late.begin())
     # A second keeper with the same memory stands for a process that was paused.
-    paused = Keeper(keeper.log, keeper.partitions, keeper.name, nodes.Nodes(), lambda: None)
+    paused = Keeper(
+        keeper.log, keeper.partitions, keeper.name, nodes.Nodes(), lambda: None, lambda _: False
+    )
     await paused.refresh()
     await asyncio.sleep(35)
     await node.save(2)

@@ -63,6 +63,7 @@ class Routing:
         self._dialer = dialer
         self.given = tuple(addresses)
         self._client = client
+        self._connection = ""
         self._leader = ""
         self._cessions: dict[Cession, None] = {}  # all that a map has ever shown, oldest first
         self._watchers: dict[int, OnMap] = {}
@@ -137,6 +138,14 @@ class Routing:
                 Report(pchannel=entry.pchannel, term=entry.term, kind=kind.value)
             )
 
+    def identify(self, token: str) -> str:
+        """Return the name by which the coordinator knows this client's stream: the first token."""
+        if not self._connection:
+            self._connection = token
+            with suppress(asyncio.QueueFull):  # the next stream names itself
+                self._reports.put_nowait(Report(connection=token))
+        return self._connection
+
     # --- the stream ---
 
     async def _follow(self) -> None:
@@ -164,6 +173,8 @@ class Routing:
         has_map = False
         try:
             await stream.send(DiscoverHello(client=self._client))
+            if self._connection:
+                await stream.send(Report(connection=self._connection))
             while (frame := await stream.receive()) is not None:
                 match frame:
                     case MapChange():

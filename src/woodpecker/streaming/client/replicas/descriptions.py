@@ -88,7 +88,7 @@ class ReplicaDescription:
         snapshots: Its snapshots, newest first.
         nodes: Its running nodes, sorted by name.
         problem: Why the service cannot read it, trim for it or delete its old snapshots, or None.
-            ``Channel.replicas`` also says here if a forced trim has passed all snapshots.
+            It also says if a forced trim has passed all snapshots.
     """
 
     channel: str

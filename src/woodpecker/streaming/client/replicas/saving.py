@@ -13,7 +13,14 @@ from woodpecker.streaming.client.replicas.options import ReplicaOptions
 from woodpecker.streaming.client.replicas.progress import Places, ReplicaProgress
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.streaming.core.replicas.records import SnapshotHead
-from woodpecker.streaming.requests.replicas import BUSY, GRANTED, LEASE_MS, LISTED, SaveBegun
+from woodpecker.streaming.requests.replicas import (
+    BUSY,
+    GRANTED,
+    LEASE_MS,
+    LISTED,
+    SaveBegun,
+    SaveEnded,
+)
 
 SAVE_TRIES = 8
 ASK_AGAIN_MS = 2_000.0  # while another node saves, or this one is behind that node's snapshot
@@ -229,6 +236,19 @@ class Saver:
 
     async def _save(self, lease: SaveBegun) -> SnapshotHead | None:
         """Return the listed snapshot, or None if this attempt has to give way."""
+        ended = await self._save_once(lease)
+        if ended is None:
+            return None
+        head = ended.newest
+        # [C1423] No message may arrive that would make the next snapshot due.
+        for _ in range(ended.repeats):
+            lease = await self._begin(())
+            if lease.outcome != GRANTED or (ended := await self._save_once(lease)) is None:
+                break
+            head = ended.newest
+        return head
+
+    async def _save_once(self, lease: SaveBegun) -> SaveEnded | None:
         snapshots, clock = self._snapshots, self._runtime.monotonic_ms
         try:
             async with snapshots.transfer.draft(self._form) as draft:
@@ -250,7 +270,7 @@ class Saver:
         if not is_listed and _token(ended.newest) == _token(newest):
             raise Conflict(f"{self._state!r}: its snapshot was not listed: {ended.problem}")
         self._note(ended.newest, is_own=is_listed)
-        return ended.newest if is_listed else None
+        return ended if is_listed else None
 
 
 def _token(head: SnapshotHead | None) -> str:

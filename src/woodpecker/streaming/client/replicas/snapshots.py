@@ -14,6 +14,7 @@ from woodpecker.log.replicas.guests import note_guest
 from woodpecker.log.replicas.places import LogPlace, Place
 from woodpecker.log.replicas.transfer import Draft, Fetched, Transfer
 from woodpecker.log.rules import snapshot_parts
+from woodpecker.log.rules.disk_space import snapshot_kind
 from woodpecker.log.rules.guests import Guest, GuestSnapshot
 from woodpecker.log.rules.snapshot_parts import Contents, Form
 from woodpecker.log.upkeep import holds
@@ -97,7 +98,8 @@ class Snapshots:
         # A log in another store may have been restored under another name.
         if (log := self._log) is not None and (folder.store or self._is_own(folder)):
             env, run = environment_of(log), self._options.run
-            return LogPlace(env, log.name, log.log_id, folder.prefix, run)
+            kind = snapshot_kind(frees_messages=self._options.trim and not folder.store)
+            return LogPlace(env, log.name, log.log_id, folder.prefix, run, kind=kind)
         ref = self.ref
         return MemberPlace(
             self._env, channel=ref.channel, vcid=ref.vcid, replica=name, is_whole=ref.is_whole,
@@ -136,9 +138,11 @@ class Snapshots:
         if self.loading[0] != name:
             await self.end_load()
         ref = replace(self.ref, name=name)
-        begun = await self._ask(
-            BeginLoad(replica=ref, session=self.session, skip=skip, until_us=until_us, until=until)
-        )
+        request = BeginLoad(
+            replica=ref, session=self.session, skip=skip, until_us=until_us, until=until,
+            node=node_name(self._env), connection=self._env.routing.identify(self.session),
+        )  # fmt: skip
+        begun = await self._ask(request)
         self.loading = name, begun.head.number if begun.head else 0
         return begun
 

@@ -31,6 +31,7 @@ from woodpecker.streaming.requests.replicas import (
     MeasureBacklog,
     ReplicaInfo,
     ReplicaNodeInfo,
+    ReplicaRef,
     SnapshotInfo,
 )
 
@@ -40,6 +41,7 @@ STRANDED = (
     "snapshot from a node that is still running, or restore a backup"
 )
 
+Checks = Callable[[FollowedPartitions], bool]
 PartitionBoundary = tuple[VchannelRecord, Boundary]
 
 
@@ -58,13 +60,13 @@ async def describe(
     topics: Sequence[VchannelRecord],
     subjects_of: Callable[[VchannelRecord], Awaitable[list[Subject]]],
     *,
-    checks: bool,
+    checks: Checks,
 ) -> list[ReplicaInfo]:
     """Describe the replicas of some channels.
 
     A channel whose records cannot be read appears as a replica without a name, with that problem.
-    ``checks`` also asks each partition's leader whether a node could start, which costs too much
-    for the lists that monitoring polls.
+    ``checks`` chooses those for which each leader is asked whether a node could start. Asking for
+    all costs too much for the lists that monitoring polls.
     """
     infos: list[ReplicaInfo] = []
 
@@ -79,7 +81,7 @@ async def describe(
 
     subjects = [one for found in await in_pool(of_topic, topics, AT_ONCE) for one in found]
     stored = await in_pool(partial(_stored, checks=checks), subjects, AT_ONCE)
-    seen = [[(one, _boundaries(of, one)) for one in of.nodes.seen.values()] for of in subjects]
+    seen = [[(one, _boundaries(of, one)) for one in _sightings(runtime, of)] for of in subjects]
     boundaries = (place for nodes in seen for _, own in nodes for place in own)
     backlogs = await _measure(owners, boundaries)
     for subject, info, nodes in zip(subjects, stored, seen, strict=True):
@@ -92,7 +94,12 @@ async def describe(
     return sorted(infos, key=lambda info: info.channel)
 
 
-async def _stored(subject: Subject, *, checks: bool) -> ReplicaInfo:
+def _sightings(runtime: Runtime, subject: Subject) -> list[Sighting]:
+    ref = ReplicaRef(channel=subject.partitions.channel, name=subject.name)
+    return subject.nodes.sightings(ref, runtime.monotonic_ms())
+
+
+async def _stored(subject: Subject, *, checks: Checks) -> ReplicaInfo:
     partitions, keeper = subject.partitions, subject.keeper
     info = ReplicaInfo(
         channel=partitions.channel, name=subject.name, partition=partitions.partition
@@ -105,7 +112,7 @@ async def _stored(subject: Subject, *, checks: bool) -> ReplicaInfo:
     except WoodpeckerError as error:
         heads, problems, problem = {}, {}, problem or f"its snapshots cannot be read: {error}"
     usable = [heads[one.number] for one in rules.intact(record) if one.number in heads]
-    if checks and usable and not problem and await _is_passed(partitions, usable[0]):
+    if usable and not problem and checks(partitions) and await _is_passed(partitions, usable[0]):
         # A newer snapshot may have been listed meanwhile, and trimmed the channel.
         problem = STRANDED if keeper.record == record else ""
     snapshots = [

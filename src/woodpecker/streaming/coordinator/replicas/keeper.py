@@ -58,6 +58,9 @@ class Keeper:
 
     Only the swaps of the record make it safe, because a deposed coordinator may still have one too.
 
+    Args:
+        lacks_room: says whether producers are refused, and moving the hold would help them.
+
     Attributes:
         release_ms: when ``release`` is due, by the monotonic clock.
         problem: why that has last failed, or "".
@@ -70,6 +73,7 @@ class Keeper:
         name: str,
         nodes: Nodes,
         on_resize: Callable[[], None],
+        lacks_room: Callable[[Keeper], bool],
     ) -> None:
         self.log = log
         self.partitions = partitions
@@ -78,6 +82,7 @@ class Keeper:
         self.release_ms = -math.inf
         self.problem = ""
         self._on_resize = on_resize
+        self._lacks_room = lacks_room
         self._runtime = log.env.runtime
         self._seen = SeenRecord()
         self._turn, self._releasing = asyncio.Lock(), asyncio.Lock()
@@ -185,7 +190,8 @@ class Keeper:
             while record is not None and not record.is_deleting:
                 head, faults = await self._choose(record, request)
                 number = rules.START if head is None else head.number
-                self.nodes.begin_load(request.session, number, self._runtime.monotonic_ms())
+                now_ms, node = self._runtime.monotonic_ms(), rules.clipped(request.node)
+                self.nodes.begin_load(request.session, number, now_ms, node, request.connection)
                 record = await self._settle_pins(record)
                 if number in (rules.START, *(one.number for one in record.snapshots)):
                     listed = len(record.snapshots)
@@ -237,7 +243,10 @@ class Keeper:
 
     async def _settle_pins(self, record: ReplicaRecord) -> ReplicaRecord:
         before, now_us = self.record or record, self._runtime.now_us()
-        after = await self._change(record, self._with_pins)
+        change = (
+            await self._with_size(before, self._with_pins) if before.retired else self._with_pins
+        )
+        after = await self._change(record, change)
         has_moved = rules.held_from(after, now_us) != rules.held_from(before, now_us)
         if has_moved or after.retired != before.retired:
             self._release_soon()
@@ -300,7 +309,8 @@ class Keeper:
             outcome=requests.NEWER, newest=_summary(newest), needs_repair=bool(found.invalid)
         )
         if newest is not None:
-            if request.applied and not found.invalid and covers(newest.positions, request.applied):
+            is_saved = request.applied and covers(newest.positions, request.applied)
+            if is_saved and not found.invalid and not self._repeats(record, heads):
                 await self._change_list(record, lambda x: rules.aged(x, keep, now_us))
                 return reply
             if newest.number != request.known:
@@ -310,6 +320,11 @@ class Keeper:
         if has_objects and is_news and not request.applied:
             record, found = await self._survey(record, lists=True)
         return await self._grant(record, request, store, found, reply)
+
+    def _repeats(self, record: ReplicaRecord, heads: rules.Heads) -> int:
+        """Return how many more snapshots of the same state would make room [C1423]."""
+        repeats = rules.repeats_to_release(record, heads)
+        return repeats if repeats and self._lacks_room(self) else 0
 
     async def _grant(
         self,
@@ -439,19 +454,27 @@ class Keeper:
         self, record: ReplicaRecord, change: Change, new: Sequence[SnapshotHead] = ()
     ) -> ReplicaRecord:
         """Change the list, unless another coordinator has changed the record that was examined."""
-        heads, _ = await read_heads(self.log, record, record.snapshots)
+        sized = await self._with_size(record, change, new)
+        try:
+            return await self._change(record, lambda x: sized(x) if x == record else x)
+        finally:
+            self._release_soon()
+
+    async def _with_size(
+        self, record: ReplicaRecord, change: Change, new: Sequence[SnapshotHead] = ()
+    ) -> Change:
+        """Return a change that also measures the snapshots, if it adds or drops any."""
+        heads, _ = await read_heads(self.log, record, rules.needed(record))
         heads.update((head.number, head) for head in new)
 
         def with_size(found: ReplicaRecord) -> ReplicaRecord:
-            after = change(found) if found == record else found
-            if after.snapshots == found.snapshots:
+            after = change(found)
+            is_known = rules.needed(found) == rules.needed(record)
+            if not is_known or rules.needed(after) == rules.needed(found):
                 return after
             return replace(after, stored_bytes=rules.stored_bytes(after, heads))
 
-        try:
-            return await self._change(record, with_size)
-        finally:
-            self._release_soon()
+        return with_size
 
     async def abort_save(self, request: requests.AbortSave) -> SaveEnded:
         """End a save, and delete its objects."""
@@ -477,7 +500,10 @@ class Keeper:
 
     async def _give_up(self, record: ReplicaRecord, number: int, token: str) -> None:
         self._late_ms = self._runtime.monotonic_ms() + LATE_MS
-        await self._change(record, partial(rules.ended, number=number, token=token))
+        ended = partial(rules.ended, number=number, token=token)
+        await self._change(
+            record, await self._with_size(record, ended) if record.retired else ended
+        )
         self._release_soon()
 
     async def _save_ended(self, number: int, token: str, problem: str) -> SaveEnded:
@@ -486,11 +512,12 @@ class Keeper:
         if (record := self.record) is None:
             return SaveEnded(outcome=requests.LATE, problem=problem)
         is_listed = _is_listed(record, number, token)
-        heads, _ = await read_heads(self.log, record, rules.intact(record)[:1])
+        heads, _ = await read_heads(self.log, record, rules.intact(record))
         return SaveEnded(
             outcome=requests.LISTED if is_listed else requests.LATE,
             problem="" if is_listed else problem,
-            newest=_summary(next(iter(heads.values()), None)),
+            newest=_summary(next((heads.get(one.number) for one in rules.intact(record)), None)),
+            repeats=self._repeats(record, heads) if is_listed else 0,
             sweeps=await releasing.distant_sweeps(self.log, record),
         )
 

@@ -4,7 +4,7 @@ import asyncio
 import logging
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 from weakref import WeakValueDictionary
@@ -29,7 +29,8 @@ from woodpecker.streaming.core.records import Life, VchannelRecord, partition_nu
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.replicas import limits, rules
 from woodpecker.streaming.core.replicas.nodes import Nodes, size_of
-from woodpecker.streaming.core.replicas.records import WHOLE
+from woodpecker.streaming.core.replicas.records import WHOLE, KeepOptions, KeepPolicy
+from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.requests import Done, Request
 from woodpecker.streaming.requests import replicas as requests
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
@@ -65,6 +66,8 @@ class Replicas:
 
     Args:
         quotas: is told what the snapshots take, and knows what the channels keep.
+        statuses: returns what the leaders have last reported.
+        connections: returns the names of the clients' open streams.
     """
 
     def __init__(
@@ -74,6 +77,8 @@ class Replicas:
         owners: Owners,
         holds: Holds,
         quotas: QuotaTotals,
+        statuses: Callable[[], Iterable[PchannelStatus]],
+        connections: Callable[[], Container[str]],
     ) -> None:
         self._context = context
         self._runtime = context.runtime
@@ -82,6 +87,9 @@ class Replicas:
         self._owners = owners
         self._holds = holds
         self._quotas = quotas
+        self._statuses = statuses
+        self._connections = connections
+        self._snapshot_bytes = Counter[str]()  # by the names of a quota
         self.adopting = Adopting(context.runtime, self, self._logs, catalog, owners)
         self._channels: dict[int, _Channel] = {}
         self._nodes: dict[int, dict[Key, Nodes]] = {}  # by vcid
@@ -149,7 +157,9 @@ class Replicas:
         if key not in channel.keepers:
             partitions = self._partitions(channel.topic, key[1])
             nodes = self._nodes_of(channel.topic.vcid, key)
-            channel.keepers[key] = Keeper(channel.log, partitions, key[0], nodes, self._recount)
+            channel.keepers[key] = Keeper(
+                channel.log, partitions, key[0], nodes, self._recount, self._lacks_room
+            )
         return channel.keepers[key]
 
     def _partitions(self, topic: VchannelRecord, partition: int) -> FollowedPartitions:
@@ -196,6 +206,7 @@ class Replicas:
 
     async def _begin_load(self, request: requests.BeginLoad) -> requests.LoadBegun:
         limits.check_session(request.session)
+        limits.check_session(request.connection or request.session)
         await self.adopting.before_use(request.replica)
         keeper = await self.keeper(request.replica)
         return requests.LoadBegun() if keeper is None else await keeper.begin_load(request)
@@ -219,7 +230,7 @@ class Replicas:
             store = "" if is_here else rules.clipped(request.store) or "another store"
         keeper = await self.keeper(request.replica, creates=True)
         assert keeper is not None
-        over_quota = None if store else self._over_quota(keeper.partitions.channel)
+        over_quota = None if store else self._refusal_of_save(keeper, request.keep)
         return await keeper.begin_save(request, store, over_quota)
 
     async def _finish_save(self, request: requests.FinishSave) -> requests.SaveEnded:
@@ -314,8 +325,16 @@ class Replicas:
                 for key, nodes in sorted(self._nodes.get(topic.vcid, {}).items())
             ]
 
+        passed = {vcid for status in self._statuses() for vcid in status.passed_replicas}
+
+        def is_checked(partitions: FollowedPartitions) -> bool:
+            with suppress(Refused):
+                records = partitions.records() if passed else ()
+                return checks or any(record.vcid in passed for record in records)
+            return False
+
         return await describing.describe(
-            self._runtime, self._owners, topics, subjects, checks=checks
+            self._runtime, self._owners, topics, subjects, checks=is_checked
         )
 
     async def _delete(self, request: requests.DeleteReplica) -> requests.ReplicaDeleted:
@@ -401,12 +420,38 @@ class Replicas:
             for names, quota in quotas_of(access, channel.topic.name):
                 sizes[names] += size_bytes if quota.bytes_kept else 0
         uses = [QuotaUsage(names=names, kept_bytes=size) for names, size in sizes.items() if size]
+        self._snapshot_bytes = sizes
         self._quotas.report_snapshots(uses)
 
-    def _over_quota(self, channel: str) -> Refusal | None:
+    def _refusal_of_save(self, keeper: Keeper, given: KeepOptions) -> Refusal | None:
+        """A replica that needs more snapshots before messages can go may exceed a quota [C1423]."""
+        record, channel = keeper.record, keeper.partitions.channel
+        keep = rules.keep_after(record.keep if record else KeepPolicy(), given)
+        is_short = record is None or len(record.snapshots) < keep.snapshots
+        return self._over_quota(channel, snapshots_only=is_short and self._frees(channel, keep))
+
+    def _frees(self, channel: str, keep: KeepPolicy) -> bool:
+        topic = self._catalog.channels.get(channel)
+        return topic is not None and rules.frees_messages(
+            keep, topic.attributes, topic.retention_age_s
+        )
+
+    def _lacks_room(self, keeper: Keeper) -> bool:
+        record, channel = keeper.record, keeper.partitions.channel
+        if record is None or not self._frees(channel, record.keep):
+            return False
+        # The logs share their disks, so the one that refuses need not be the channel's.
+        if any(status.state == "serving" and status.reason for status in self._statuses()):
+            return True
+        return bool(self._over_quota(channel)) and not self._over_quota(
+            channel, snapshots_only=True
+        )
+
+    def _over_quota(self, channel: str, *, snapshots_only: bool = False) -> Refusal | None:
         self._count()
+        kept = self._snapshot_bytes.__getitem__ if snapshots_only else self._quotas.kept_bytes
         problems = (
-            kept_problem(names, quota, self._quotas.kept_bytes(names), SETTLED_MS)
+            kept_problem(names, quota, kept(names), SETTLED_MS)
             for names, quota in quotas_of(self._context.rules() or Rules(), channel)
         )
         return next(filter(None, problems), None)
@@ -487,6 +532,11 @@ class Replicas:
         now_ms = self._runtime.monotonic_ms()
         self._count()
         self._forget(now_ms)
+        every = (nodes for known in self._nodes.values() for nodes in known.values())
+        if loading := [nodes for nodes in every if nodes.has_loads]:
+            connections = self._connections()
+            for nodes in loading:
+                nodes.note_connections(connections, now_ms)
         if not self._context.may_decide():
             return
         for keeper in self._keepers():

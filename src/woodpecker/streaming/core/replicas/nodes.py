@@ -4,7 +4,12 @@ None of it is stored. A new coordinator takes each lease in the record as just r
 from the next reports whose it is.
 
 [C1114] A lease ends if its node is silent for too long, and at the latest after ``LONGEST_MS``.
+
+[C1424] A loader may be silent for longer than others only while its connection lasts.
 """
+
+import math
+from collections.abc import Container
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.replicas.records import ReplicaRecord, SaveLease
@@ -14,6 +19,7 @@ from woodpecker.streaming.requests.replicas import (
     LEASE_MS,
     LOAD_LEASE_MS,
     LOADING,
+    ReplicaRef,
     ReplicaReport,
 )
 
@@ -37,8 +43,13 @@ class _Lease:
     began_ms: float
     heard_ms: float
     lasts_ms: float = LOAD_LEASE_MS
+    node: str = ""
+    connection: str = ""  # "" if it is unknown
+    connected_ms: float = -math.inf  # when that was last seen
 
     def is_valid(self, now_ms: float) -> bool:
+        if self.connection and now_ms - max(self.heard_ms, self.connected_ms) >= LEASE_MS:
+            return False
         return now_ms - self.heard_ms < self.lasts_ms and now_ms - self.began_ms < LONGEST_MS
 
 
@@ -81,10 +92,36 @@ class Nodes:
                 moved_ms = before.moved_ms
             self.seen[report.session] = Sighting(report, now_ms, moved_ms)
 
-    def begin_load(self, session: str, number: int, now_ms: float) -> None:
+    def begin_load(
+        self, session: str, number: int, now_ms: float, node: str = "", connection: str = ""
+    ) -> None:
         """Give a session the lease on a snapshot, instead of any that it had."""
         if session in self._loads or len(self._loads) < MOST_NODES:
-            self._loads[session] = _Lease(number, now_ms, now_ms)
+            self._loads[session] = _Lease(number, now_ms, now_ms, node=node, connection=connection)
+
+    @property
+    def has_loads(self) -> bool:
+        """Whether any session has asked for a snapshot."""
+        return bool(self._loads)
+
+    def note_connections(self, connections: Container[str], now_ms: float) -> None:
+        """Note which clients are still connected [C1424]."""
+        for lease in self._loads.values():
+            if lease.connection in connections:
+                lease.connected_ms = now_ms
+
+    def sightings(self, replica: ReplicaRef, now_ms: float) -> list[Sighting]:
+        """Return the last reports, and one for each node that has a lease but has never reported."""
+        unheard = [
+            Sighting(
+                ReplicaReport(replica=replica, session=session, node=lease.node, state=LOADING),
+                lease.heard_ms,
+                lease.began_ms,
+            )
+            for session, lease in self._loads.items()
+            if lease.node and session not in self.seen and lease.is_valid(now_ms)
+        ]
+        return [*self.seen.values(), *unheard]
 
     def renew_load(self, report: ReplicaReport, now_ms: float) -> None:
         """Renew a session's lease. One that an earlier coordinator has granted becomes its own."""

@@ -137,7 +137,7 @@ class ReplicaRecord:
         pinned: the numbers of the snapshots that nodes are loading, or catching up from. 0 stands
             for the start of the channel. Only the coordinator's memory says which nodes those are.
         folders: those in users' logs that may have objects of it, and that it may clean.
-        stored_bytes: what the listed snapshots take in the service's store.
+        stored_bytes: what the listed and the retired snapshots take in the service's store.
         is_deleting: it is only left until its holds and objects are gone.
         is_adopting: the snapshots of 0.6.0 are about to be listed, and their heads may exist.
     """

@@ -18,6 +18,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from woodpecker.log.rules.channel_snapshots import SnapshotPosition, covers
+from woodpecker.streaming.core.channels.topic_attributes import Attributes
+from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.replicas.garbage import FolderSweep
 from woodpecker.streaming.core.replicas.names import HEAD, number_of, save_prefix
 from woodpecker.streaming.core.replicas.records import (
@@ -162,6 +164,20 @@ def replaces_one(record: ReplicaRecord, keep: KeepPolicy, invalid: int, now_us: 
     return invalid > 0 or len(kept) <= len(record.snapshots)
 
 
+def frees_messages(keep: KeepPolicy, attributes: Attributes, age_s: int | None) -> bool:
+    """Whether messages go once a replica's hold has moved, given its channel's settings."""
+    policy = policy_of(attributes)
+    return keep.trims or policy.compact or age_s is not None or policy.retention_bytes is not None
+
+
+def repeats_to_release(record: ReplicaRecord, heads: Heads) -> int:
+    """Return how often the newest state must be saved again until the hold stands there [C1423]."""
+    counts = [heads[one.number].messages for one in intact(record) if one.number in heads]
+    if not counts or record.keep.history_s:
+        return 0
+    return max(0, record.keep.snapshots - counts.count(counts[0]))
+
+
 def aged(record: ReplicaRecord, keep: KeepPolicy, now_us: int) -> ReplicaRecord:
     """Return the record without the snapshots that ``keep`` does not need any more."""
     if len(intact(record)) < len(record.snapshots):
@@ -277,8 +293,8 @@ def sweep_of(record: ReplicaRecord, folder: SnapshotFolder, heads: Heads) -> Fol
 
 
 def stored_bytes(record: ReplicaRecord, heads: Heads) -> int:
-    """Return the size of what the listed snapshots take in the service's own store."""
-    own = [heads[snapshot.number] for snapshot in record.snapshots if snapshot.number in heads]
+    """Return the size of what the listed and the retired snapshots take in the service's own store."""
+    own = [heads[snapshot.number] for snapshot in needed(record) if snapshot.number in heads]
     objects = {(head.folder, obj) for head in own if not head.folder.store for obj in head.objects}
     # A state without objects is in its head.
     in_heads = sum(min(head.size, MOST_ROOT_BYTES) for head in own if not head.objects)

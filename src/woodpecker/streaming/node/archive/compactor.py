@@ -128,7 +128,7 @@ class Compactor:
         end_offset = min(limit.offset, await self._offset_at(vcid, limit.position))
         tombstones = tombstone_limit(leader, vcid)
         due = what_is_due(archives.of(vcid), pressed, now_us, tombstones, end_offset)
-        return due and _Job(vcid, policy, due, limit.position)
+        return None if due is None else _Job(vcid, policy, due, limit.position)
 
     async def _offset_at(self, vcid: int, position: tuple[int, int]) -> int:
         """Return the offset of a hold's position, but at most the end of the archive."""

@@ -5,10 +5,11 @@
 
 from collections import deque
 
-from woodpecker.streaming.core.archive.expiry import NOT_HELD, grace_us, limits_of
+from woodpecker.streaming.core.archive.expiry import grace_us, limits_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Delete, TxnRecords
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.read.isolation import Visibility, visibility_of
+from woodpecker.streaming.core.removal import NOT_HELD
 from woodpecker.streaming.core.tables.participants import OpenTxn, OpenTxnTable
 from woodpecker.streaming.core.txn.records import Marker
 

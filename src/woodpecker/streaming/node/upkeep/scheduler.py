@@ -21,7 +21,7 @@ from woodpecker.streaming.core.write.session_room import room_of
 from woodpecker.streaming.frames import RetentionHolder
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.archive.slowing import SlowedTopics
-from woodpecker.streaming.node.holders import find_holders, resume_removals
+from woodpecker.streaming.node.holders import find_holders, has_passed_replica, resume_removals
 from woodpecker.streaming.node.holds import count_unadopted
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.figures import keep_measuring_queues
@@ -38,6 +38,7 @@ from woodpecker.streaming.node.write.pressure import loads_of, spacing_bytes
 LOOK_MS = 1000.0
 SUBSCRIPTIONS_MS = 30_000.0
 NAMED_HOLDERS = 5
+MOST_PASSED = 100
 NAMED_WITH_LETTERS = 32
 SLICE_ROW_BYTES = 100
 # In a bucket, a checkpoint is also due once the number of channels has changed by this many, and
@@ -75,6 +76,8 @@ class Upkeep:
         self.bytes_s = 0
         self.uncheckpointed_bytes = 0
         self.holders: tuple[RetentionHolder, ...] = ()
+        self.passed_replicas: set[int] = set()
+        leader.starts.watchers.append(self._look_for_passed_replica)
         self.unadopted = 0
         self._cursor_lag = 0  # in entries
         self._said = ""  # the last error logged by _save, so that it is not logged again
@@ -207,6 +210,10 @@ class Upkeep:
                     break
         return tuple(names.values())
 
+    def _look_for_passed_replica(self, vcid: int) -> None:
+        if len(self.passed_replicas) < MOST_PASSED and has_passed_replica(self._leader, vcid):
+            self.passed_replicas.add(vcid)
+
     async def _tend_subscriptions(self) -> None:
         """Finish the migration of the subscriptions to the log, and measure what they hold."""
         leader, subscriptions = self._leader, self._leader.subscriptions
@@ -219,6 +226,9 @@ class Upkeep:
                     needs_positions = False
                 self.unadopted = count_unadopted(leader)
                 await resume_removals(leader)
+                self.passed_replicas.clear()
+                for vcid in {vcid for vcid, _ in leader.sequencer.fold.holds}:
+                    self._look_for_passed_replica(vcid)
                 self.holders = tuple((await find_holders(leader))[:NAMED_HOLDERS])
             except (WoodpeckerError, Refused) as error:
                 if leader.refusal is None:
