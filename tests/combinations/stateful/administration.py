@@ -4,7 +4,6 @@ import asyncio
 import copy
 from contextlib import suppress
 
-import pytest
 from tests.combinations.stateful.cluster import TICK_STEP_S, Cluster
 from tests.combinations.stateful.kafka_client import TRANSACTIONAL_ID
 from tests.combinations.stateful.reading import learn_positions, policy_of
@@ -44,12 +43,19 @@ class AddPartition(Step):
         count = len(trial.reference.partitions) + 1
         if count > MAX_PARTITIONS:
             return
-        if any(queue.is_ordered_by_key for queue in trial.reference.subscriptions.values()):
-            with pytest.raises(Failed if self.by_kafka else wp.InvalidRequest):
-                await self._add(trial, count)
+        reference = trial.reference
+        ordered = [queue for queue in reference.subscriptions.values() if queue.is_ordered_by_key]
+        try:
+            await self._add(trial, count)
+        except (Failed, wp.InvalidRequest) as error:
+            # An offset that the queue has not read counts as a job, even if it holds none.
+            require(ordered, "a channel without an ordered queue does not grow", str(error))
             await trial.client.alter_channel(NAME, partitions=count, force=True)
         else:
-            await self._add(trial, count)
+            parts = reference.partitions
+            jobs = [job for queue in ordered for part in parts for job in queue.unread(part)]
+            kept = [job for job in jobs if job.must_be_kept]
+            require(not kept, "a channel grows under an ordered queue with jobs", str(kept))
         trial.reference.grow(count)
 
     async def _add(self, trial, count):

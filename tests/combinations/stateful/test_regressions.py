@@ -10,9 +10,9 @@ CASES = {
         "Setup(); Send(); Send(how='ephemeral'); Send(); Read(reader='count'); "
         "Read(reader='console_messages'); TrimAll(before=4)"
     ),
-    "partitions are added under a queue that is ordered by key only with force": (
-        "Setup(); Take(name='ordered-queue'); AddPartition(); AddPartition(by_kafka=True); "
-        "SendByKey(); Take(name='ordered-queue')"
+    "partitions are added under a queue that is ordered by key only while it is idle": (
+        "Setup(); Take(name='ordered-queue'); AddPartition(by_kafka=True); SendByKey(); "
+        "AddPartition(); SendByKey(); Take(name='ordered-queue')"
     ),
     "a trim removes a returned job from the backlog": (
         "Setup(); Send(); Take(name='queue', leave_first=True); Send(count=6); Trim(); "

@@ -38,7 +38,7 @@ _LOCATED = replace(
 
 QUEUE_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
     (
-        requests.ListQueues(**_NAMED, locate=True),
+        requests.ListQueues(**_NAMED, locate=True, durable=True),
         requests.QueueReports(queues=(_REPORT, _LOCATED)),
     ),
     (

@@ -75,6 +75,18 @@ async def test_partitions_that_are_added_are_read_from_their_start_even_after_a_
 
 
 @on_virtual_time
+async def test_a_topic_grows_under_an_ordered_queue_once_its_jobs_are_finished():
+    grown = [topics_api.GrownTopic(name="t", count=2)]
+    request = topics_api.CreatePartitionsRequest(topics=grown, timeout_ms=9_000)
+    async with a_topic() as (service, client):
+        channel = await service.native.open_channel("t")
+        async with channel.subscribe("g", shared=True, ordered="key") as jobs:
+            assert (await client.ask(request)).results[0].error_code == Error.INVALID_REQUEST
+            await jobs.ack(await anext(jobs))
+        assert (await client.ask(request)).results[0].error_code == Error.NONE
+
+
+@on_virtual_time
 async def test_a_new_partition_of_a_native_queue_gets_its_settings_and_loses_nothing():
     async with a_topic() as (service, client):
         channel = await service.native.open_channel("t")

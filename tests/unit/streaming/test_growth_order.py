@@ -10,6 +10,7 @@ from tests.unit.streaming.split_kit import run_cluster
 
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming.coordinator import changing, growing
+from woodpecker.streaming.core import features
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -127,12 +128,54 @@ async def test_a_growth_that_has_cut_only_some_partitions_is_finished(monkeypatc
 
 
 @on_virtual_time
-async def test_partitions_are_added_under_an_ordered_queue_only_by_force():
-    async with database(2) as db, db.rows.subscribe("steps", shared=True, ordered="key"):
-        with pytest.raises(InvalidRequest, match=r"'steps' .* ordered by key.*--force"):
+async def test_partitions_are_added_under_an_ordered_queue_once_its_jobs_are_finished():
+    async def refused():
+        with pytest.raises(InvalidRequest, match=r"'steps' .* ordered by key and has unfinished"):
             await db.client.alter_channel("rows", partitions=3)
-        assert (await db.client.open_channel("rows")).partitions == 2
-        assert (await db.client.alter_channel("rows", partitions=3, force=True)).partitions == 3
+
+    async with database(2) as db, db.rows.subscribe("steps", shared=True, ordered="key") as jobs:
+        await put(db.rows, moving((2, 3), (1, 2)), "first")
+        job = await anext(jobs)
+        await refused()
+        await jobs.nack(job, delay_s=60)
+        await jobs.flush()
+        await refused()
+        await jobs.ack(await anext(jobs))
+        await jobs.flush()
+        assert (await db.client.alter_channel("rows", partitions=3)).partitions == 3
+        await put(db.rows, b"k", "unfinished")
+        assert (await db.client.alter_channel("rows", partitions=4, force=True)).partitions == 4
+
+
+@on_virtual_time
+async def test_a_job_that_arrives_during_a_growth_is_finished_before_its_key_moves(monkeypatch):
+    async def cut_late(owners, partitions):
+        monkeypatch.undo()
+        await put(db.rows, key, "first")
+        await growing.cut_all(owners, partitions)
+
+    key = moving((2, 3), (1, 2))
+    async with database(2) as db:
+        async with db.rows.subscribe("steps", shared=True, ordered="key"):
+            pass
+        monkeypatch.setattr(changing, "cut_all", cut_late)
+        with pytest.raises(WoodpeckerError, match="start a worker"):
+            await db.client.alter_channel("rows", partitions=3)
+        sending = asyncio.create_task(put(db.rows, key, "second"))
+        async with db.rows.subscribe("steps", shared=True) as jobs:
+            (first,) = await jobs.take(9, timeout_s=5)
+            assert await jobs.take(9, timeout_s=5) == []
+            await jobs.ack(first)
+            await sending
+            assert (first.partition, (await anext(jobs)).partition) == (1, 2)
+
+
+@on_virtual_time
+async def test_no_channel_grows_under_an_ordered_queue_while_older_members_may_run(monkeypatch):
+    monkeypatch.setattr(features, "LEVEL", features.OLDEST_SERVED)
+    async with database(2) as db, db.rows.subscribe("steps", shared=True, ordered="key"):
+        with pytest.raises(InvalidRequest, match="cluster upgrade"):
+            await db.client.alter_channel("rows", partitions=3)
 
 
 @on_virtual_time

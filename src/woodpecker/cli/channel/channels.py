@@ -125,7 +125,10 @@ NewAge = Annotated[
     ),
 ]
 ForcedGrowth = Annotated[
-    bool, typer.Option("--force", help="Add the partitions even if a queue is ordered by key.")
+    bool,
+    typer.Option(
+        "--force", help="Add the partitions even if an ordered queue has unfinished jobs."
+    ),
 ]
 IfNumber = Annotated[
     int | None,

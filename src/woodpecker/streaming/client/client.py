@@ -314,12 +314,12 @@ class StreamingClient:
             compact: Turn compaction on or off. This does not change retention by age or size.
             retention_bytes: The size limit of each partition. 0 removes the limit.
             protected: Turn the protection against deleting the channel on or off.
-            force: Add the partitions even if a queue is ordered by key. A key's new jobs may then
-                run before its waiting ones.
+            force: Add the partitions even if an ordered queue has unfinished jobs. A key's new jobs
+                may then run before its waiting ones.
             if_vcid: Treat the channel as missing unless this is its ``vcid``. A channel that is
                 deleted and created again gets a new one.
         Raises:
-            InvalidRequest: An option is invalid, or a queue is ordered by key.
+            InvalidRequest: An option is invalid, or an ordered queue has unfinished jobs.
             NotFound: There is no such channel.
             AlreadyExists: A new partition would get a name, such as ``orders:3``, that a separate
                 channel already has.

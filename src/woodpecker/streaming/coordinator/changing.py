@@ -21,7 +21,7 @@ from woodpecker.streaming.coordinator import key_guards
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
-from woodpecker.streaming.coordinator.growing import align_ticks, check_queues, cut_all
+from woodpecker.streaming.coordinator.growing import align_ticks, cut_all
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.coordinator.mirrors import (
     align_added,
@@ -29,6 +29,12 @@ from woodpecker.streaming.coordinator.mirrors import (
     check_same_source,
     promote_partitions,
     revert_partitions,
+)
+from woodpecker.streaming.coordinator.ordered_queues import (
+    FINISHING_MS,
+    check_idle,
+    ordered_in,
+    wait_for_jobs,
 )
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE, Partitions
@@ -289,7 +295,7 @@ class Changes:
             must_check and not await self._resend(record)
         ):
             version = await self._change_retention(record, wanted)
-        await self._move_keys(record, count)
+        await self._move_keys_after_jobs(record, count, request)
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             before = _still(record, before, version)
@@ -380,8 +386,9 @@ class Changes:
             text = f"channel {record.name!r} has {counted(record.partitions, 'partition')}; the number can only be increased"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         least = max(record.partitions, record.growing_to)
-        if count > least and not request.force:
-            await check_queues(self._owners, record)
+        if count > least and not request.force and await ordered_in(self._owners, record):
+            parts = await self._in_order(record, record.partitions)
+            await check_idle(self._owners, parts, await find_level(self._records))
         if (count := max(count, least)) > record.partitions:
             await self._partitions.check(record.name, count)
             # Without ``first_partitions``, only its being younger tells an added partition.
@@ -394,6 +401,21 @@ class Changes:
             )
             await together(lambda step: step, steps)
         return count
+
+    async def _move_keys_after_jobs(
+        self, record: VchannelRecord, count: int, request: ChangeChannel
+    ) -> None:
+        """Cut the partitions, and let ordered queues finish the jobs before the cuts [C965]."""
+        if count == record.partitions or request.force:
+            await self._move_keys(record, count)
+            return
+        steps = self._move_keys(record, count), ordered_in(self._owners, record)
+        _, ordered = await together(lambda step: step, steps)
+        if ordered:
+            # A repair is repeated anyway, and must not keep the channel's turn from new workers.
+            wait_ms = 0 if request.partitions is None else FINISHING_MS
+            parts = await self._in_order(record, record.partitions)
+            await wait_for_jobs(self._owners, parts, self._runtime, wait_ms)
 
     async def _move_keys(self, record: VchannelRecord, count: int) -> None:
         """Make the ticks of all partitions agree [C882], and cut them for their number [C960]."""

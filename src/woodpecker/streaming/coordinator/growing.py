@@ -8,25 +8,12 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE
 from woodpecker.streaming.core.records import VchannelRecord
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.write.ticks import ALIGN_TICKS
-from woodpecker.streaming.requests import AppendControl, ListQueues
+from woodpecker.streaming.requests import AppendControl
 
 ASKED_AT_ONCE = 256
 PATIENCE_MS = 500.0
-
-
-async def check_queues(owners: Owners, topic: VchannelRecord) -> None:
-    """Refuse to add partitions under a queue that is ordered by key [C965]. Raises: Refused."""
-    listing = ListQueues(pchannel=topic.pchannel, vcid=topic.vcid)
-    for queue in (await owners.call(topic.pchannel, lambda _term: listing)).queues:
-        if queue.is_ordered:
-            text = (
-                f"the queue {queue.name!r} of channel {topic.name!r} is ordered by key, and added "
-                "partitions would run a key's new jobs before its waiting ones: stop the producers, "
-                "let the queue finish its jobs, and then add them with --force or force=True"
-            )
-            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
 
 
 async def align_ticks(owners: Owners, logs: Iterable[str], *, force: bool = False) -> None:

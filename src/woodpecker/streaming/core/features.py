@@ -20,7 +20,7 @@
 10     barriers; broadcasts have properties, name their origin, share their appends and may expire;
        journals prove read points
 11     added partitions cut every partition; conditional writes; the holds and snapshots of replicas
-12     a redrive reopens the originals of dead letters;
+12     a redrive reopens the originals of dead letters; channels grow under idle ordered queues;
        partitions with conditional writes take only their own keys
 =====  =======================================================================================
 
@@ -55,6 +55,8 @@ CONDITIONS = 11
 REOPENED_JOBS = 12
 # An older leader would let a key into another partition than its own [C1239].
 KEY_GUARDS = 12
+# An older coordinator would publish added partitions without waiting for ordered queues [C965].
+ORDERED_GROWTH = 12
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

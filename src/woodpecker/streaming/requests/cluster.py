@@ -195,7 +195,7 @@ class ChangeChannel(Request["Channel"]):
     retention_bytes: int | None = None  # 0 means no limit
     activate: tuple[str, ...] = ()  # as in CreateChannel
     default_retention: bool = False  # as in CreateChannel
-    force: bool = False  # add the partitions even under a queue that is ordered by key
+    force: bool = False  # add the partitions even if an ordered queue has unfinished jobs
     vcid: int = 0  # as in DeleteChannel
 
 

@@ -60,13 +60,15 @@ class QueueReports:
 class ListQueues(Request[QueueReports]):
     """Describes the queues of a partition, or only the one with this name if there is one.
 
-    With ``locate``, the leader also reads the first unfinished message of each queue.
+    With ``locate``, the leader also reads the first unfinished message of each queue. With
+    ``durable``, it replies once the progress that it reports of ordered queues is durable.
     """
 
     pchannel: str
     vcid: int
     name: str = ""
     locate: bool = False
+    durable: bool = False
 
 
 @declare(Service.HANDLER, needs=Callers.MEMBERS)

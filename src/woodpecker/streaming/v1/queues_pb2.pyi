@@ -59,16 +59,18 @@ class QueueReports(_message.Message):
     def __init__(self, queues: _Optional[_Iterable[_Union[QueueReport, _Mapping]]] = ...) -> None: ...
 
 class ListQueuesRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid", "name", "locate")
+    __slots__ = ("pchannel", "vcid", "name", "locate", "durable")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     LOCATE_FIELD_NUMBER: _ClassVar[int]
+    DURABLE_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
     name: str
     locate: bool
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., locate: bool = ...) -> None: ...
+    durable: bool
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., locate: bool = ..., durable: bool = ...) -> None: ...
 
 class CreateQueueRequest(_message.Message):
     __slots__ = ("pchannel", "vcid", "name", "ack_wait_ms", "max_deliveries", "is_committed", "start", "offset", "dead_letters", "is_ordered", "where", "holds")

@@ -20,7 +20,7 @@ STEPS = (
     "produce",  # (name, messages)
     "consume",  # (name) -> all messages
     "add_partitions",  # (name, the new number of partitions)
-    "force_partitions",  # the same under a queue that is ordered by key
+    "force_partitions",  # the same while an ordered queue has unfinished jobs
     "trim",  # (name, position)
     "delete",  # (name)
     "read_in_subscription",  # (name, subscription, count) -> messages, which are acknowledged

@@ -11,8 +11,9 @@ from there on. A cut for a higher number also stands for all lower ones that a p
   a cut for that number or a higher one.
 - [C964] Compaction keeps the tombstones beyond a cut, because another partition may have older values
   of their keys.
-- [C965] A queue that is ordered by key cannot wait for other partitions. So no partitions are added
-  under it unless that is forced, and it neither begins nor is reset before a message that precedes a cut.
+- [C965] A queue that is ordered by key cannot wait for other partitions. So unless a growth is forced,
+  its number is published only once the queue has finished the jobs before the cuts. The queue neither
+  begins nor is reset before a message that precedes a cut.
 - [C966] A subscription stores what it has acknowledged before the cuts first.
 - [C967] A replica of one partition ends at a cut, unless it accepts growth.
 - [C1238] The position of a replica of the whole channel passes a cut under the same rule as its

@@ -88,6 +88,8 @@ class QueueRequests:
                 report = await self._located(queue, with_ranges=bool(request.name))
             else:
                 report = self._report(queue)
+            if request.durable and queue.settings.is_ordered:
+                await queue.durable()
             reports.append(replace(report, busiest_key=await _busiest_key(queue)))
         leader.queues.check_serving()
         return QueueReports(queues=reports)
