@@ -238,6 +238,15 @@ def consume(
     with_streaming(session, work)
 
 
+def _acknowledges(ack: Ack | None, limit: int | None) -> bool:
+    if ack is None and limit is None and prints_into_pipe():
+        raise InvalidRequest(
+            "a pipe takes many messages that its reader may never see, and they would all be "
+            "acknowledged: give --max N, or --ack none to keep them, or --ack auto to accept that"
+        )
+    return ack is not Ack.NONE
+
+
 def subscribe(
     ctx: typer.Context,
     name: ChannelName,
@@ -293,16 +302,12 @@ def subscribe(
     )
     if not shared and (given := options.given):
         raise InvalidRequest(f"--{given[0].replace('_', '-')} needs --shared")
-    if ack is None and limit is None and prints_into_pipe():
-        raise InvalidRequest(
-            "a pipe takes many messages that its reader may never see, and they would all be "
-            "acknowledged: give --max N, or --ack none to keep them, or --ack auto to accept that"
-        )
+    acknowledge = _acknowledges(ack, limit)
 
     async def work(client: StreamingClient) -> None:
-        queue, is_auto = options if shared else None, ack is not Ack.NONE
+        queue = options if shared else None
         await copy_subscribed(
-            client, request, cursor, sys.stdout.buffer, acknowledge=is_auto, shared=queue
+            client, request, cursor, sys.stdout.buffer, acknowledge=acknowledge, shared=queue
         )
 
     with_streaming(session, work)
