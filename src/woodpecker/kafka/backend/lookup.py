@@ -36,8 +36,8 @@ class _Led:
         self.log = LogState(leader)
         self.partitions: dict[int, LedPartition] = {}
         leader.starts.watchers.append(self._follow_start)
-        self._scope = Scope(leader.runtime, on_failure=leader.sequencer.end_after_bug)
-        self._scope.background(self._watch(on_end), f"Kafka's readers of {leader.name}")
+        self._scope = Scope(leader.runtime)
+        self._scope.loop(partial(self._watch, on_end), f"Kafka's readers of {leader.name}")
         self._older = self._scope.loop(
             partial(count_older, leader), f"older offsets of {leader.name}"
         )

@@ -7,6 +7,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from functools import partial
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
@@ -482,7 +483,7 @@ class GroupCoordinator:
         for name, stored in home.consumer_groups.items():
             if stored.members:
                 self.find(name)
-        self._scope.background(self._until_ended(home), "kafka groups' home")
+        self._scope.loop(partial(self._until_ended, home), "kafka groups' home")
 
     async def _until_ended(self, home: LedGroupLog) -> None:
         await home.ended()

@@ -518,6 +518,8 @@ class BroadcastManager:
             self._upkeep.start("expired broadcasts", self._expirer.run(may_have_some=has_any))
             while True:
                 await self._runtime.sleep_ms(AGAIN_MS)
+                # This has no effect unless a bug has ended the job.
+                self._upkeep.start("expired broadcasts", self._expirer.run(may_have_some=True))
                 self._upkeep.start("unused broadcast ids", self._take_over_unused())
         finally:
             await self._upkeep.stop()

@@ -1,7 +1,7 @@
 """Wires together everything that a coordinator does while it leads."""
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -53,6 +53,8 @@ from woodpecker.streaming.requests.splits import Rebalance
 # A store may stay at an older level for months, and each look at it costs a request.
 LEVEL_MS = 30_000.0
 GAUGES_MS = 5_000.0
+# These loops end their jobs for good when they end, so only a new term can start them again.
+RUN_ONCE = frozenset({"nodes", "assignment", "channels", "broadcasts", "replicas"})
 BROADCAST_STATES = ("waiting", "pending", "parked")
 
 Handler = Callable[[Any], Awaitable[Any]]
@@ -119,7 +121,7 @@ class CoordinatorTerm:
             self.channels.catalog,
         )
         self.handlers = self._handlers()
-        self._scope = Scope(self._runtime)
+        self._scope = Scope(self._runtime, on_failure=self._step_down)
 
     def _handlers(self) -> Mapping[type[Request[Any]], Handler]:
         operations = Operations(
@@ -217,7 +219,7 @@ class CoordinatorTerm:
 
     def start(self) -> None:
         """Start all background tasks."""
-        loops: dict[str, Callable[[], Awaitable[None]]] = {
+        loops: dict[str, Callable[[], Coroutine[Any, Any, None]]] = {
             "settings": self._read_settings,
             "pchannels": self.pchannels.run,
             "nodes": self.membership.run,
@@ -235,7 +237,13 @@ class CoordinatorTerm:
             "gauges": self._show_gauges,
         }
         for name, work in loops.items():
-            self._scope.loop(work, f"coordinator {self.epoch}: {name}")
+            if name in RUN_ONCE:
+                self._scope.background(work(), f"coordinator {self.epoch}: {name}")
+            else:
+                self._scope.loop(work, f"coordinator {self.epoch}: {name}")
+
+    def _step_down(self, error: Exception) -> None:
+        self._context.on_deposed(f"internal error: {error!r}")
 
     async def stop(self) -> None:
         """End the clients' streams and stop all background tasks."""

@@ -104,6 +104,9 @@ class NodeTransactions:
     async def _stop_at_end(self, coordinator: TxnCoordinator) -> None:
         try:
             await coordinator.leader.ended.wait()
+        except Exception as error:
+            coordinator.leader.sequencer.end_after_bug(error)
+            raise
         finally:
             if self._led.get(coordinator.leader.name) is coordinator:
                 del self._led[coordinator.leader.name]

@@ -99,7 +99,7 @@ class Upkeep:
         self._start(self._tend_subscriptions, "subscriptions")
         self._start(self._freeing.keep_deleting, "deletions")
         self._start(self._disk.run, "disk")
-        self._start(self._watch, "end")
+        self._scope.loop(self._watch, f"end of {leader.name}")
         if not leader.counts.is_silent:
             self._start(partial(keep_measuring_queues, leader), "queue metrics")
 
