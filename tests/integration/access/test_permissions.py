@@ -371,7 +371,9 @@ GRPC = {
     "ListSlowestGroups": (NO_USER, fixed(ListSlowestGroups(pchannel="p0"))),
     "GuardPartition": (
         NO_USER,
-        unary(of_channel(GuardPartition, step=GuardStep.ASK, topic=TOPIC, number=0, partitions=1)),
+        unary(
+            of_channel(GuardPartition, step=GuardStep.CHECK, topic=TOPIC, number=0, partitions=1)
+        ),
     ),
     "AgreeOnKeys": (NO_USER, fixed(AgreeOnKeys(name=TOPIC, vcid=1, partitions=1))),
     "ListHolds": (NO_USER, unary(of_channel(holds.ListHolds))),

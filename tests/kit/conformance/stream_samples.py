@@ -50,7 +50,7 @@ from woodpecker.streaming.requests.groups import (
     PartitionEnds,
     ShareGroupSettings,
 )
-from woodpecker.streaming.requests.keys import AgreeOnKeys, GuardPartition, GuardState, GuardStep
+from woodpecker.streaming.requests.keys import AgreeOnKeys, GuardPartition, GuardStep
 from woodpecker.streaming.requests.modes import CheckMode, ModeChecked
 from woodpecker.streaming.requests.retention import (
     DefaultRetention,
@@ -542,7 +542,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
                 )
             ],
         ),
-        requests.ControlWritten(position=PLACE, positions=[PLACE]),
+        requests.ControlWritten(position=PLACE, positions=[PLACE], is_guarded=True),
     ),
     (
         requests.AppendControl(pchannel="p0", term=3, kind="vc-delete", vcid=5),
@@ -602,7 +602,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         GuardPartition(
             pchannel="p0", vcid=7, step=GuardStep.GUARD_AND_CHECK, topic="t", number=1, partitions=4
         ),
-        GuardState(is_guarded=True),
+        requests.Done(),
     ),
     (holds.ListHolds(pchannel="p0", vcid=7), holds.HoldList(holds=[_HOLD], seen=9)),
     (

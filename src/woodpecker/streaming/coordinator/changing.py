@@ -45,7 +45,6 @@ from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_c
 from woodpecker.streaming.core.channels.modes import check_same_mode
 from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
-from woodpecker.streaming.core.features import KEY_GUARDS
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
 from woodpecker.streaming.core.refusals import CONDITIONAL, ErrorCode, Refusal, Refused
@@ -434,8 +433,6 @@ class Changes:
         self._unsettled.add(record.name)
         await self._catalog.change(record.name, decide)
         await cut_all(self._owners, parts)
-        if await find_level(self._records) >= KEY_GUARDS:
-            await key_guards.guard_added(self._owners, parts)
 
     async def _align(self, parts: list[VchannelRecord], logs: Iterable[str] = ()) -> None:
         await align_ticks(self._owners, [*map(self._owners.holder, parts), *logs])

@@ -5,6 +5,7 @@ from functools import partial
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import WoodpeckerError
+from woodpecker.streaming.coordinator.key_guards import guard_added
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE
 from woodpecker.streaming.core.records import VchannelRecord
@@ -46,7 +47,7 @@ async def align_ticks(owners: Owners, logs: Iterable[str], *, force: bool = Fals
 async def cut_all(owners: Owners, partitions: Sequence[VchannelRecord]) -> None:
     """Cut each partition for their number, unless it has that cut [C960]. Raises: Refused."""
 
-    async def cut(partition: VchannelRecord) -> None:
+    async def cut(partition: VchannelRecord) -> bool:
         def make(term: int) -> AppendControl:
             return AppendControl(
                 pchannel=partition.pchannel,
@@ -56,6 +57,7 @@ async def cut_all(owners: Owners, partitions: Sequence[VchannelRecord]) -> None:
                 partitions=len(partitions),
             )
 
-        await owners.call(partition.pchannel, make)
+        return (await owners.call(partition.pchannel, make)).is_guarded
 
-    await in_pool(cut, partitions, CHANGED_AT_ONCE)
+    if any(await in_pool(cut, partitions, CHANGED_AT_ONCE)):
+        await guard_added(owners, partitions)

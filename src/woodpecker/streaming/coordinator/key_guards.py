@@ -10,7 +10,7 @@ from woodpecker.base.runtime.waves import in_pool
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE
 from woodpecker.streaming.core.records import VchannelRecord
-from woodpecker.streaming.requests.keys import GuardPartition, GuardState, GuardStep
+from woodpecker.streaming.requests.keys import GuardPartition, GuardStep
 
 
 async def agree(owners: Owners, partitions: Sequence[VchannelRecord]) -> None:
@@ -21,8 +21,7 @@ async def agree(owners: Owners, partitions: Sequence[VchannelRecord]) -> None:
 
 async def guard_added(owners: Owners, partitions: Sequence[VchannelRecord]) -> None:
     """Give added partitions the channel's guard, before any client knows them. Raises: Refused."""
-    if (await _order(owners, partitions, GuardStep.ASK, 0)).is_guarded:
-        await _order_all(owners, partitions, GuardStep.GUARD)
+    await _order_all(owners, partitions, GuardStep.GUARD)
 
 
 async def _order_all(owners: Owners, partitions: Sequence[VchannelRecord], step: GuardStep) -> None:
@@ -32,10 +31,10 @@ async def _order_all(owners: Owners, partitions: Sequence[VchannelRecord], step:
 
 async def _order(
     owners: Owners, partitions: Sequence[VchannelRecord], step: GuardStep, number: int
-) -> GuardState:
+) -> None:
     own = partitions[number]
     request = GuardPartition(
         pchannel=own.pchannel, vcid=own.vcid, step=step, topic=partitions[0].name, number=number,
         partitions=len(partitions),
     )  # fmt: skip
-    return await owners.call(own.pchannel, lambda _term: request)
+    await owners.call(own.pchannel, lambda _term: request)

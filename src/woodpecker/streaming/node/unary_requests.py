@@ -22,6 +22,7 @@ from woodpecker.streaming.core.batch_meta import (
 from woodpecker.streaming.core.groups.share import SetShareSettings, ShareGroup, room_problem
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.removal import Removal
+from woodpecker.streaming.core.tables.broadcasts import RecordPosition
 from woodpecker.streaming.core.tables.producers import TxnOutcome
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.admission import Refuse
@@ -185,11 +186,10 @@ async def append_control(
     else:
         payload = b"" if request.kind == "vc-policy" else request.payload
         meta = await _written(leader, judged, payload)
-        return requests.ControlWritten(
-            position=Position(meta.seq, 0, meta.tick, meta.column.low, leader.term)
-        )
+        position = RecordPosition(seq=meta.seq, tick=meta.tick, low=meta.column.low)
     return requests.ControlWritten(
-        position=Position(position.seq, 0, position.tick, position.low, leader.term)
+        position=Position(position.seq, 0, position.tick, position.low, leader.term),
+        is_guarded=request.vcid in leader.sequencer.fold.key_guards,
     )
 
 

@@ -22,7 +22,6 @@ class AgreeOnKeys(Request[Done]):
 class GuardStep(StrEnum):
     """What a partition is to do."""
 
-    ASK = "ask"
     CHECK = "check"
     GUARD = "guard"
     GUARD_AND_CHECK = "guard_and_check"
@@ -31,7 +30,7 @@ class GuardStep(StrEnum):
 
 @declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GuardPartition(Request["GuardState"]):
+class GuardPartition(Request[Done]):
     """The coordinator orders one step of partition ``number``. It is LATER until it is finished."""
 
     pchannel: str
@@ -40,10 +39,3 @@ class GuardPartition(Request["GuardState"]):
     topic: str
     number: int
     partitions: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GuardState:
-    """Says whether the partition refuses the keys of the others."""
-
-    is_guarded: bool = False

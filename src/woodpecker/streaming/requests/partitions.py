@@ -264,3 +264,4 @@ class ControlWritten:
 
     position: Position
     positions: Sequence[Position] = ()  # of each of ``broadcasts``
+    is_guarded: bool = False  # after a cut: the partition takes only its own keys [C1239]

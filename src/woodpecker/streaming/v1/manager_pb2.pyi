@@ -10,13 +10,11 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class GuardStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     GUARD_STEP_UNSPECIFIED: _ClassVar[GuardStep]
-    GUARD_STEP_ASK: _ClassVar[GuardStep]
     GUARD_STEP_CHECK: _ClassVar[GuardStep]
     GUARD_STEP_GUARD: _ClassVar[GuardStep]
     GUARD_STEP_GUARD_AND_CHECK: _ClassVar[GuardStep]
     GUARD_STEP_AGREE: _ClassVar[GuardStep]
 GUARD_STEP_UNSPECIFIED: GuardStep
-GUARD_STEP_ASK: GuardStep
 GUARD_STEP_CHECK: GuardStep
 GUARD_STEP_GUARD: GuardStep
 GUARD_STEP_GUARD_AND_CHECK: GuardStep
@@ -577,12 +575,14 @@ class BroadcastCopy(_message.Message):
     def __init__(self, id: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ..., properties: _Optional[_Iterable[_Union[_values_pb2.Property, _Mapping]]] = ..., key: _Optional[str] = ..., partitions: _Optional[_Iterable[int]] = ..., remember_s: _Optional[int] = ...) -> None: ...
 
 class ControlWritten(_message.Message):
-    __slots__ = ("position", "positions")
+    __slots__ = ("position", "positions", "is_guarded")
     POSITION_FIELD_NUMBER: _ClassVar[int]
     POSITIONS_FIELD_NUMBER: _ClassVar[int]
+    IS_GUARDED_FIELD_NUMBER: _ClassVar[int]
     position: _values_pb2.Position
     positions: _containers.RepeatedCompositeFieldContainer[_values_pb2.Position]
-    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., positions: _Optional[_Iterable[_Union[_values_pb2.Position, _Mapping]]] = ...) -> None: ...
+    is_guarded: bool
+    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., positions: _Optional[_Iterable[_Union[_values_pb2.Position, _Mapping]]] = ..., is_guarded: bool = ...) -> None: ...
 
 class PauseLogRequest(_message.Message):
     __slots__ = ("pchannel", "pause_ms")
@@ -663,12 +663,6 @@ class GuardPartitionRequest(_message.Message):
     number: int
     partitions: int
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., step: _Optional[_Union[GuardStep, str]] = ..., topic: _Optional[str] = ..., number: _Optional[int] = ..., partitions: _Optional[int] = ...) -> None: ...
-
-class GuardState(_message.Message):
-    __slots__ = ("is_guarded",)
-    IS_GUARDED_FIELD_NUMBER: _ClassVar[int]
-    is_guarded: bool
-    def __init__(self, is_guarded: bool = ...) -> None: ...
 
 class ListHoldsRequest(_message.Message):
     __slots__ = ("pchannel", "vcid")

@@ -9,23 +9,23 @@ from woodpecker.streaming.core.write import key_guards as rules
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.chunks import Chunk
 from woodpecker.streaming.node.queues.source import read_stretch
-from woodpecker.streaming.requests.keys import GuardPartition, GuardState, GuardStep
+from woodpecker.streaming.requests import Done
+from woodpecker.streaming.requests.keys import GuardPartition, GuardStep
 
 CHECK_MS = 500.0  # of one request; the next one continues where it has stopped
 _COMMITTED = QueueSettings(is_committed=True)
 
 
-async def guard_partition(leader: PchannelLeader, request: GuardPartition) -> GuardState:
+async def guard_partition(leader: PchannelLeader, request: GuardPartition) -> Done:
     """Take one step, and answer once it is durable.
 
     Raises: Refused: LATER until the step is finished; INVALID for a stray key; CONDITION, GONE.
     """
     fold, vcid, step = leader.sequencer.fold, request.vcid, request.step
-    if step is not GuardStep.ASK:
-        await leader.require_level(KEY_GUARDS, "a condition of the whole channel's producer")
-        if refusal := rules.order_refusal(fold, vcid, request.partitions):
-            raise Refused(refusal)
-    if step not in (GuardStep.ASK, GuardStep.CHECK):
+    await leader.require_level(KEY_GUARDS, "a condition of the whole channel's producer")
+    if refusal := rules.order_refusal(fold, vcid, request.partitions):
+        raise Refused(refusal)
+    if step is not GuardStep.CHECK:
         wanted = GuardKeys(
             number=request.number, count=request.partitions, is_agreed=step is GuardStep.AGREE
         )
@@ -33,12 +33,11 @@ async def guard_partition(leader: PchannelLeader, request: GuardPartition) -> Gu
             leader.write_record(record, vcid=vcid)
     if step is GuardStep.GUARD_AND_CHECK and rules.has_unseen_keys(fold, vcid):
         raise _later("a transaction that began before the check of its keys is still open")
-    state = GuardState(is_guarded=vcid in fold.key_guards)
     await leader.settled()
     if step in (GuardStep.CHECK, GuardStep.GUARD_AND_CHECK):
         await _check(leader, request)
     await leader.prove()
-    return state
+    return Done()
 
 
 async def _check(leader: PchannelLeader, request: GuardPartition) -> None:
