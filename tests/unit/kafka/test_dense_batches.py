@@ -177,7 +177,7 @@ async def test_a_sink_gets_a_dense_batch_in_parts(monkeypatch):
         await service.connect().create("t")
         await plant(service, dense(5_000))
         sizes = [len(rows) async for rows, _ in rows_for_sink(service)]
-        assert (sum(sizes), max(sizes)) == (5_000, 2_000)
+        assert (sum(sizes), max(sizes)) == (5_000, 1_000)
 
 
 @on_virtual_time
