@@ -5,9 +5,11 @@ import json
 
 from confluent_kafka import (
     Consumer,
+    ConsumerGroupTopicPartitions,
     KafkaError,
     KafkaException,
     Producer,
+    TopicPartition,
 )
 from confluent_kafka.admin import (
     AclBindingFilter,
@@ -59,6 +61,17 @@ def read(options, group):
         return message.error().code() if message.error() else message.value()
     finally:
         consumer.close()
+
+
+def reset(options, group):
+    """Move a group to the start. Return None, or the number of the error."""
+    client = AdminClient(options)
+    wanted = ConsumerGroupTopicPartitions(group, [TopicPartition("orders", 0, 0)])
+    try:
+        done = client.alter_consumer_group_offsets([wanted])[group].result(TIMEOUT_S)
+    except KafkaException as error:
+        return error.args[0].code()
+    return (error := done.topic_partitions[0].error) and error.code()
 
 
 def acls_of(options):
@@ -113,7 +126,16 @@ async def test_users_of_the_service(tmp_path):
         assert await asyncio.to_thread(sent, team, "news") == denied
         assert await asyncio.to_thread(sent, team, "salaries") == KafkaError.UNKNOWN_TOPIC_OR_PART
         keys = await shell(
-            "user", "add", "boss", "--operate", "--read", "pay.*", "--output", "json"
+            "user",
+            "add",
+            "boss",
+            "--operate",
+            "--read",
+            "orders",
+            "--use",
+            "pay.*",
+            "--output",
+            "json",
         )
         boss = team | {
             "sasl.username": "boss",
@@ -125,6 +147,16 @@ async def test_users_of_the_service(tmp_path):
         assert await asyncio.to_thread(read, team, "any") == b"x"
         denied = KafkaError.GROUP_AUTHORIZATION_FAILED
         assert await asyncio.to_thread(read, team, "pay.x") == denied
+        # The group is the team's, until a grant shares it.
+        assert await asyncio.to_thread(read, boss, "any") == denied
+        newer = boss | {"group.protocol": "consumer"}
+        assert await asyncio.to_thread(read, newer, "any") == KafkaError._FATAL
+        assert await asyncio.to_thread(reset, boss, "any") == denied
+        await shell("user", "grant", "boss", "use", "any")
+        async with asyncio.timeout(TIMEOUT_S):
+            while await asyncio.to_thread(reset, boss, "any") == denied:
+                await asyncio.sleep(0.1)
+        assert await asyncio.to_thread(read, boss, "any") == b"x"
         acls = await asyncio.to_thread(acls_of, boss)
         assert {
             ("TOPIC", "orders", "User:team", "WRITE"),

@@ -17,7 +17,7 @@ from woodpecker.streaming.auth.authorizer import INSIDE, Principal
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.acls import user_field
 from woodpecker.streaming.core.access.callers import caller_of, caller_text
-from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.access.grants import Right, Rules
 from woodpecker.streaming.core.access.permissions import NEEDS, Action
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
@@ -29,8 +29,15 @@ CRAFTED = ("@pods/ann", "%ann", "%@pods/ann", "Group:ann", "*")
 EVERYBODY = ("user", "", "*")
 PRINCIPALS = list(itertools.product(("user", "group"), ("people", "pods"), PLAIN))
 IMPLIED = {"describe": ("read", "write", "delete", "alter"), "describe-configs": ("alter-configs",)}
-CHANGES = (Action.RESET_SUBSCRIPTION, Action.ALTER_SUBSCRIPTION, Action.DELETE_SUBSCRIPTION)
+CHANGES = (
+    Action.RESET_GROUP,
+    Action.RESET_SUBSCRIPTION,
+    Action.ALTER_SUBSCRIPTION,
+    Action.DELETE_SUBSCRIPTION,
+)
 ROUNDS, TOKENS = 6, 16
+BY_NAME = object()  # instead of an owner, where only the name is known
+ON_GROUPS = [action for action, need in NEEDS.items() if need.resource == "group"]
 
 
 def fits(pattern, name):
@@ -41,13 +48,15 @@ class Model(NamedTuple):
     stored: set  # of principals
     grants: list  # of (principal, right, pattern)
     acls: list  # of (principal, effect, operation, resource, pattern)
+    is_old: bool  # whether its grants are from before there were owners
 
     def admits(self, user, groups):
         allowed = {one[0] for one in self.grants} | {a[0] for a in self.acls if a[1] == "allow"}
         is_possible = user[1] == "pods" or user[2] not in CRAFTED
         return user in self.stored or (is_possible and bool(groups & allowed))
 
-    def allows(self, user, groups, action, name):
+    def allows(self, user, groups, action, name, owner=BY_NAME):
+        """``owner`` is a principal, "" for an object without one, or None for a new one."""
         resource, operation, right = NEEDS[action]
         held = [one[1:] for one in self.grants if one[0] in {user, *groups}]
 
@@ -71,14 +80,30 @@ class Model(NamedTuple):
             return has("manage") or not acl_says("deny", "create", on="cluster")
         if action is Action.CHANGE_ACCESS or (self.acls and not held):
             return False
-        if action in CHANGES:
-            return any(one == "read" and p != "*" and fits(p, name) for one, p in held)
         if resource == "group":
-            reserved = (p for _, one, p in self.grants if one == "read" and p != "*")
-            return has("read") or not any(fits(pattern, name) for pattern in reserved)
+            return self.allows_name(held, action, name, owner, user)
         if action is Action.CONFIGURE_CLUSTER:
             return has("operate") and has("manage", on="*")
-        return has(right) if right else resource == "cluster" or has("read", "write", "manage")
+        if right is None:
+            return resource == "cluster" or has("read", "write", "manage", "save")
+        return has(right) or (right == "save" and has("manage"))
+
+    def allows_name(self, held, action, name, owner, user):
+        def names(grants, right, *, wildcard=False):
+            return any(
+                one == right and fits(p, name) and (wildcard or p != "*") for one, p in grants
+            )
+
+        everyones = [one[1:] for one in self.grants]
+        if names(held, "use", wildcard=True) or (self.is_old and names(held, "read")):
+            return True
+        is_seen = ("read", "*") in held or not (self.is_old and names(everyones, "read"))
+        if owner is BY_NAME:
+            return is_seen and action not in CHANGES
+        if owner:
+            return owner == user
+        is_free = is_seen and not names(everyones, "use")
+        return is_free and (owner is None or action not in CHANGES)
 
 
 def spelled(principal):
@@ -87,13 +112,14 @@ def spelled(principal):
 
 
 def random_rules(rng):
-    model = Model({one for one in PRINCIPALS if one[0] == "user" and rng.random() < 0.4}, [], [])
-    rules = Rules()
+    stored = {one for one in PRINCIPALS if one[0] == "user" and rng.random() < 0.4}
+    model = Model(stored, [], [], is_old=rng.random() < 0.5)
+    rules = Rules(reserving=None if model.is_old else {})
     for user in model.stored:
         rules = users.with_user(rules, spelled(user))
     holders = [one for one in PRINCIPALS if one[0] == "group" or one in model.stored]
     for _ in range(rng.randrange(6)):
-        who, right = rng.choice(holders), rng.choice(("read", "write", "manage", "operate"))
+        who, right = rng.choice(holders), rng.choice(list(Right))
         pattern = "*" if right == "operate" else rng.choice(PATTERNS)
         model.grants.append((who, right, pattern))
         rules = users.granted(rules, spelled(who), [users.make_grant(right, pattern)])
@@ -141,3 +167,9 @@ async def test_every_decision_is_that_of_the_model(seed):
                     is_allowed = authorizer.refusal(action, name, principal) is None
                     expected = model.allows(user, groups, action, name)
                     assert is_allowed is expected, (model, user, groups, action, name)
+                other = rng.choice([one for one in PRINCIPALS if one[0] == "user"])
+                for action, owner in itertools.product(ON_GROUPS, (None, "", user, other)):
+                    name, stored = rng.choice(NAMES), owner and f":{spelled(owner)}"
+                    is_allowed = authorizer.owner_refusal(action, name, principal, stored) is None
+                    expected = model.allows(user, groups, action, name, owner)
+                    assert is_allowed is expected, (model, user, groups, action, name, owner)

@@ -1,8 +1,10 @@
-"""What feature level 12 stores of the owners of subscriptions and groups."""
+"""What feature level 12 stores of the owners of subscriptions, groups and replicas."""
 
 from woodpecker.streaming.core import batch_meta as kinds
+from woodpecker.streaming.core.access.grants import Grant, Right, Rules, User
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.queues.records import QueueSettings, StartQueue
+from woodpecker.streaming.core.replicas.records import ReplicaRecord
 from woodpecker.streaming.core.tables.owners import SetOwner
 from woodpecker.streaming.core.write.admission import meta_of
 
@@ -12,6 +14,19 @@ RECORDS = [
     SetOwner(channel=0, name="gone", owner=""),
 ]
 COLUMNS = [kinds.StreamColumn(term=2, limit=90, low=5, body=body) for body in RECORDS]
+REPLICA = ReplicaRecord(name="search", id="1" * 32, owner="1700000000000000:ann")
+RULES = Rules(
+    users={
+        "ann": User(
+            name="ann",
+            grants=(Grant(right=Right.SAVE, names="orders"), Grant(right=Right.USE, names="bill*")),
+            created_us=1_700_000_000_000_000,
+        ),
+        "bob": User(name="bob", grants=(Grant(right=Right.READ, names="orders*"),)),
+    },
+    demands_secret=True,
+    reserving={"bob": ("orders*",)},
+)
 
 
 def folded() -> Fold:

@@ -506,6 +506,11 @@ BINARY = [
         value=replica_requests.RECORD,
     ),
     Golden(
+        file="stream-replica.v2.json",
+        make=lambda: encode_replica(owner_samples.REPLICA),
+        value=owner_samples.REPLICA,
+    ),
+    Golden(
         file="stream-replica-head.v1.json",
         make=lambda: encode_head(replica_requests.HEAD),
         value=asdict(replica_requests.HEAD),
@@ -728,6 +733,11 @@ JSON = [
         value=RESTORED_FORK,
     ),
     Golden(file="stream-fork.v1.json", make=lambda: encode_fork(FORK), value=FORK),
+    Golden(
+        file="stream-access-owners.v5.json",
+        make=lambda: stream_records.encode(owner_samples.RULES, nonce="5" * 32),
+        value=owner_samples.RULES,
+    ),
     Golden(
         file="stream-access-groups.v4.json",
         make=lambda: stream_records.encode(GROUP_RULES, nonce="5" * 32),

@@ -70,6 +70,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     # Places are equal if their seqs and indexes are, but every field counts here.
     "snapshothead.v1.json": lambda data: asdict(records.decode_snapshot_head(data)),
     "stream-replica.v1.json": decode_replica,
+    "stream-replica.v2.json": decode_replica,
+    "stream-access-owners.v5.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-replica-head.v1.json": lambda data: asdict(decode_head(data)),
     "snapshotindex.v1.json": partial(snapshot_index.decode_index, where="golden"),
     "snapshotroot.v1.json": partial(snapshot_index.decode_root, where="golden"),

@@ -22,16 +22,18 @@ PAYLOAD = b"card-4711"
 TIMEOUT_S = 30
 GRANTS = {
     "nobody": [],
-    "read": [("read", "pay.*")],
+    # The groups that `Secured.group` makes are shared, so that only their topics protect them.
+    "read": [("read", "pay.*"), ("use", "pay.*"), ("use", "billing*")],
     "write": [("write", "pay.*")],
     "manage": [("manage", "pay.*")],
+    "save": [("save", "pay.*")],
     "operate": [("operate", "*")],
-    "auditor": [("operate", "*"), ("read", "*")],
-    "shop": [("read", "shop")],
+    "auditor": [("operate", "*"), ("read", "*"), ("use", "*")],
+    "shop": [("read", "shop"), ("use", "billing*")],
     "db": [("read", "db"), ("read", "solo:0")],
     "team:ann": [],
-    "owner": [("read", "pay.*"), ("manage", "pay.*")],
-    "both": [("read", "shop"), ("read", "pay.*")],
+    "owner": [("read", "pay.*"), ("manage", "pay.*"), ("use", "*")],
+    "both": [("read", "shop"), ("read", "pay.*"), ("use", "billing*")],
 }
 
 

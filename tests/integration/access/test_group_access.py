@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from dataclasses import replace
 from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
 
@@ -17,6 +18,7 @@ from tests.integration.access.access_kit import (
     members,
     offsets,
 )
+from tests.integration.access.test_permissions import consumer_join
 from tests.processes import COMMAND, running
 
 from woodpecker.errors import Unavailable
@@ -231,7 +233,7 @@ async def test_the_console_resets_a_group_only_for_its_readers(service):
         return f"/groups/{name}/reset?topic={topic}&to=earliest&confirm={number}"
 
     assert (await service.http("shop", reset(group, TOPIC), "POST"))[0] == 404
-    assert (await service.http("shop", reset("pay.claimed", "shop"), "POST"))[0] == 400
+    assert (await service.http("shop", reset("pay.claimed", "shop"), "POST"))[0] == 404
     assert await service.offsets("pay.claimed") == {}
     assert (await service.http("shop", reset(group, "shop:0"), "POST"))[0] == 200
     assert await service.offsets(group) == {TOPIC: 1, "shop": 0}
@@ -294,7 +296,9 @@ async def test_names_that_clients_choose_stay_text_on_one_line(service):
             await broker.ask(groups.ListGroupsRequest())
     async with service.kafka("shop") as broker:
         for group in (f"pay.x {FORGED}", "pay.a b; touch made", "pay.*", "pay.last"):
-            refused = await broker.ask(groups.FindCoordinatorRequest(key=group))
+            refused = await broker.ask(
+                replace(consumer_join(group), subscribed_topic_names=["shop"])
+            )
             assert ("`woodpecker" in refused.error_message) == (group == "pay.last")
     outputs = ["\n".join(await service.audit("pay.last")), service.process.log]
     async with joining(service, "read", f"running{FORGED}", TOPIC, name=FORGED):

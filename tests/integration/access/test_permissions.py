@@ -57,8 +57,10 @@ from woodpecker.streaming.requests.queues import RedriveJobs
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 
 # Who succeeds. Each of these users has just the grant of that name, and None has not logged in.
+# The reader may also use the names of `GRANTS`. `tests/unit/kafka/changes_table.py` is about owners.
 READ, WRITE, MANAGE, OPERATE = {"read"}, {"write"}, {"manage"}, {"operate"}
-ANY_GRANT = READ | WRITE | MANAGE
+SAVE_OR_MANAGE = {"save"} | MANAGE
+ANY_GRANT = READ | WRITE | SAVE_OR_MANAGE
 ANY_USER = ANY_GRANT | OPERATE | {"nobody"}
 ANYONE = ANY_USER | {None}
 NO_USER = set()  # it takes the cluster's secret, or several grants
@@ -159,8 +161,8 @@ def has_topic(reply):
     return TOPIC in [channel.name for channel in reply.channels]
 
 
-open_shared = of_channel(work_frames.OpenShared, name="s", start=Start(form=StartForm.EARLIEST))
-open_cursor = of_channel(requests.OpenCursor, cursor="c", start=Start(form=StartForm.EARLIEST))
+open_shared = of_channel(work_frames.OpenShared, name="pay.s", start=Start(form=StartForm.EARLIEST))
+open_cursor = of_channel(requests.OpenCursor, cursor="pay.c", start=Start(form=StartForm.EARLIEST))
 
 
 def align_ticks(service):
@@ -168,12 +170,12 @@ def align_ticks(service):
 
 
 def scope_subscription(service):
-    return requests.ScopeSubscription(name=TOPIC, vcid=service.channel.vcid, subscription="c")
+    return requests.ScopeSubscription(name=TOPIC, vcid=service.channel.vcid, subscription="pay.c")
 
 
 async def commit_cursor(service):
     state = await call(service, "member", open_cursor(service))
-    fields = {"cursor": "c", "generation": state.generation, "done": state.done}
+    fields = {"cursor": "pay.c", "generation": state.generation, "done": state.done}
     return of_channel(requests.CommitCursor, **fields)(service)
 
 
@@ -324,6 +326,11 @@ async def revert_mirror(service):
     )
 
 
+def register_replica(service):
+    ref = replica_requests.ReplicaRef(channel=TOPIC, name=service.fresh("r"))
+    return replica_requests.RegisterReplica(replica=ref)
+
+
 async def delete_replica(service):
     ref = replica_requests.ReplicaRef(channel=TOPIC, name=service.fresh("r"))
     await call(service, "member", replica_requests.RegisterReplica(replica=ref))
@@ -380,7 +387,7 @@ GRPC = {
     "SetHold": (NO_USER, unary(of_channel(holds.SetHold, replica="r", is_whole=True, seen=0))),
     "ListCursors of a whole pchannel": (OPERATE, fixed(requests.ListCursors(pchannel="p0"))),
     "DeleteCursor": (READ, unary(of_channel(requests.DeleteCursor, cursor="pay.c"))),
-    "DeleteCursor of any name": (NO_USER, unary(of_channel(requests.DeleteCursor, cursor="c"))),
+    "DeleteCursor of any name": (NO_USER, unary(of_channel(requests.DeleteCursor, cursor="mail"))),
     "ListQueues": (READ, of_queue(requests.ListQueues, locate=True)),
     "ResetQueue": (READ, of_queue(requests.ResetQueue)),
     "RedriveJobs": (READ, of_queue(RedriveJobs)),
@@ -399,18 +406,21 @@ GRPC = {
     "RevertPartitions": (NO_USER, fixed(mirror_requests.RevertPartitions(pchannel="p0"))),
     "Broadcast": (WRITE, unary(broadcast)),
     "SendBroadcast": (WRITE, unary(barrier)),
-    "RegisterReplica": (MANAGE, fixed(replica_requests.RegisterReplica(**REPLICA))),
+    "RegisterReplica": (SAVE_OR_MANAGE, unary(register_replica)),
     "BeginLoad": (READ, fixed(replica_requests.BeginLoad(**REPLICA, session="s"))),
     "EndLoad": (READ, fixed(replica_requests.EndLoad(**REPLICA, session="s"))),
-    "ReportDamage": (MANAGE, fixed(replica_requests.ReportDamage(**SAVE, problem="lost"))),
-    # A saver needs both `read` and `manage`.
+    "ReportDamage": (SAVE_OR_MANAGE, fixed(replica_requests.ReportDamage(**SAVE, problem="lost"))),
+    # A saver needs both `read` and `save`.
     "BeginSave": (NO_USER, fixed(replica_requests.BeginSave(**REPLICA, session="s"))),
-    "FinishSave": (MANAGE, fixed(replica_requests.FinishSave(**SAVE))),
-    "AbortSave": (MANAGE, fixed(replica_requests.AbortSave(**SAVE))),
+    "FinishSave": (SAVE_OR_MANAGE, fixed(replica_requests.FinishSave(**SAVE))),
+    "AbortSave": (SAVE_OR_MANAGE, fixed(replica_requests.AbortSave(**SAVE))),
     "ReportReplicas": (ANY_USER, fixed(replica_requests.ReportReplicas())),
-    "DescribeReplicas": (READ | MANAGE, fixed(replica_requests.DescribeReplicas(channel=TOPIC))),
+    "DescribeReplicas": (
+        READ | SAVE_OR_MANAGE,
+        fixed(replica_requests.DescribeReplicas(channel=TOPIC)),
+    ),
     "DeleteReplica": (MANAGE, unary(delete_replica)),
-    "PutPart": (MANAGE, unary(put_part)),
+    "PutPart": (SAVE_OR_MANAGE, unary(put_part)),
     "GetPart": (READ, unary(get_part)),
     "AdoptSnapshots": (READ, fixed(AdoptSnapshots(**OLD_LIST))),
     "AdoptSnapshots with heads": (MANAGE, fixed(AdoptSnapshots(**OLD_LIST, has_heads=True))),
@@ -512,7 +522,7 @@ def kafka(request, *, shows="", served_with=Error.NONE):
 
 
 def of_group(make, *, members=False, **options):
-    """A request about a group that reads the topic. No grant fits the group's name."""
+    """A request about a group that reads the topic, and that the reader may use."""
 
     async def attempt(service, user):
         group = await service.group(TOPIC)
@@ -756,10 +766,6 @@ KAFKA = {
         WRITE,
         kafka(txns.AddOffsetsToTxnRequest(**STRANGER, group_id="billing"), **NO_PRODUCER),
     ),
-    "AddOffsetsToTxn of a reader's group": (
-        NO_USER,
-        kafka(txns.AddOffsetsToTxnRequest(**STRANGER, group_id=CLAIMED)),
-    ),
     # It takes `write` on the id and `read` on the topic, and none of these users has both.
     "TxnOffsetCommit": (NO_USER, kafka(txn_offset_commit())),
     "EndTxn": (WRITE, kafka(txns.EndTxnRequest(**STRANGER, committed=False), **NO_PRODUCER)),
@@ -790,7 +796,7 @@ KAFKA = {
     "Fetch": (READ, kafka(fetch_request())),
     "ListOffsets": (READ, kafka(list_offsets())),
     "OffsetForLeaderEpoch": (READ, kafka(leader_epoch())),
-    "FindCoordinator": (READ, kafka(groups.FindCoordinatorRequest(key=CLAIMED))),
+    "FindCoordinator": (ANY_USER, kafka(groups.FindCoordinatorRequest(key=CLAIMED))),
     "SyncGroup": (READ, kafka(groups.SyncGroupRequest(**OUTSIDER), **NO_MEMBER)),
     "Heartbeat": (READ, kafka(groups.HeartbeatRequest(**OUTSIDER), **NO_MEMBER)),
     "JoinGroup": (
@@ -811,7 +817,7 @@ KAFKA = {
     ),
     "ShareFetch": (READ, of_share_group(share_take)),
     "ShareAcknowledge": (
-        READ,
+        ANY_USER,  # It concerns only the caller's own session.
         kafka(
             share_fetch.ShareAcknowledgeRequest(
                 group_id=CLAIMED, member_id="none", share_session_epoch=1
@@ -821,9 +827,12 @@ KAFKA = {
     ),
     "DescribeShareGroupOffsets": (READ, of_share_group(share_offsets, shows=TOPIC)),
     "AlterShareGroupOffsets": (READ, of_share_group(share_reset, CLAIMED)),
-    "AlterShareGroupOffsets of any name": (NO_USER, of_share_group(share_reset)),
+    "AlterShareGroupOffsets of any name": (NO_USER, of_share_group(share_reset, "theirs")),
     "DeleteShareGroupOffsets": (READ, of_share_group(share_offsets_delete, CLAIMED)),
-    "DeleteShareGroupOffsets of any name": (NO_USER, of_share_group(share_offsets_delete)),
+    "DeleteShareGroupOffsets of any name": (
+        NO_USER,
+        of_share_group(share_offsets_delete, "theirs"),
+    ),
     "AlterConfigs of a share group": (READ, of_share_group(group_settings)),
     "OffsetCommit": (READ, of_group(offset_commit)),
     "OffsetFetch": (READ, of_group(offset_fetch, shows="committed_offset=1")),

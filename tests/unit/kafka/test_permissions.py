@@ -99,7 +99,7 @@ async def test_a_reset_is_audited_and_the_routine_commits_of_consumers_are_not()
 async def test_an_outsider_cannot_commit_in_a_running_group_that_is_hidden():
     async with two_users() as (service, connect, _):
         await join_as_consumer(connect("pay"), "g", ["pay"])
-        assert await commit(connect("lee"), "g", "shared", 1) == Error.UNKNOWN_MEMBER_ID
+        assert await commit(connect("lee"), "g", "shared", 1) == Error.GROUP_AUTHORIZATION_FAILED
         assert await service.context.groups.committed("g") == {}
 
 

@@ -16,6 +16,7 @@ from woodpecker.kafka.wire import groups_api, topics_api
 from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.share_fetch_api import ACCEPT
+from woodpecker.streaming.auth.authorizer import INSIDE
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.groups import share as share_groups
 from woodpecker.streaming.metadata.access import AccessRecords
@@ -254,29 +255,36 @@ async def test_a_group_is_hidden_from_users_who_may_not_read_its_topics():
         assert (await configure(pay, EARLIEST)).error_code == Error.NONE
 
 
-@pytest.mark.parametrize("grant", [("read", "g"), ("manage", "shared")])
+@pytest.mark.parametrize("grant", [("use", "g"), ("manage", "shared")])
 @on_virtual_time
-async def test_changing_a_share_group_needs_a_grant_for_its_name_or_manage(grant):
+async def test_changing_anothers_share_group_needs_a_grant_for_its_name_or_manage(grant):
     async with two_users() as (service, connect, _):
         lee = connect("lee")
         offsets = api.DeleteShareOffsetsRequest(
             group_id="g", topics=[api.ShareTopicName(topic_name="shared")]
         )
 
+        async def start():
+            member = service.connect()
+            member._connection.session.principal = INSIDE
+            await (await Sharer(member, topics=["shared"]).heartbeat()).leave()
+
         async def changes():
-            return [
+            errors = [
                 await kit.reset(lee, 0, topic="shared"),
                 (await configure(lee, {LOCK: "20000"})).error_code,
                 (await lee.ask(offsets)).error_code,
-                await kit.delete(lee),
             ]
+            # A group without topics has no manager.
+            await start()
+            return [*errors, await kit.delete(lee)]
 
         # The setting would reach a native queue of this name as soon as the group reads its topic.
         assert (
             await configure(lee, {LOCK: "20000"})
         ).error_code == Error.GROUP_AUTHORIZATION_FAILED
         assert (await configure(lee, EARLIEST)).error_code == Error.NONE
-        await (await Sharer(lee, topics=["shared"]).heartbeat()).leave()
+        await start()
         assert await changes() == [Error.GROUP_AUTHORIZATION_FAILED] * 4
         rules = await AccessRecords(service.records, service.runtime).change(
             lambda old: users.with_user(old, "lee", grants=[users.make_grant(*grant)])

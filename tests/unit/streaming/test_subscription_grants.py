@@ -44,23 +44,27 @@ def changes(channel, shared):
 
 
 @both_kinds
-@pytest.mark.parametrize("more", [(), ("read *",), ("write team.*", "manage team.*")])
+@pytest.mark.parametrize(
+    "more", [(), ("read *",), ("read team.*", "write team.*", "manage team.*")]
+)
 @on_virtual_time
 async def test_a_reader_cannot_change_a_subscription(shared, more):
     async with reader_of_db(*more, shared=shared) as (ann, theirs, _):
         channel, before = await ann.open_channel("db"), await theirs.subscriptions()
         for verb, change in changes(channel, shared):
-            with pytest.raises(InvalidRequest, match=f"may not {verb} .* grant ann read {NAME}"):
+            with pytest.raises(
+                InvalidRequest, match=f"may not ({verb}|use) .* grant ann use {NAME}"
+            ):
                 await change()
         assert await theirs.subscriptions() == before
 
 
 @both_kinds
-@pytest.mark.parametrize("grant", ["read team.*", "manage db"])
+@pytest.mark.parametrize("grant", ["use team.*", "manage db"])
 @on_virtual_time
 async def test_a_grant_for_the_name_or_manage_allows_changes_in_all_partitions(shared, grant):
     async with reader_of_db(grant, shared=shared) as (ann, theirs, grant_to):
-        await grant_to("bob", f"read {NAME}")
+        await grant_to("bob", f"use {NAME}")
         for _, change in changes(await ann.open_channel("db"), shared):
             await change()
         assert await theirs.subscriptions() == []
@@ -68,11 +72,10 @@ async def test_a_grant_for_the_name_or_manage_allows_changes_in_all_partitions(s
 
 @both_kinds
 @on_virtual_time
-async def test_a_reserved_subscription_is_seen_but_not_consumed(shared):
-    async with reader_of_db(shared=shared) as (ann, _, grant):
+async def test_another_users_subscription_is_seen_but_not_consumed(shared):
+    async with reader_of_db(shared=shared) as (ann, _, _):
         channel = await ann.open_channel("db")
-        await grant("bob", "read team.*")
-        with pytest.raises(InvalidRequest, match="reserves that name"):
+        with pytest.raises(InvalidRequest, match="created with the cluster's secret"):
             await join(channel, shared=shared)
         assert {one.name for one in await channel.subscriptions()} == {NAME}
         assert (await channel.lag(NAME)).messages == 1
@@ -80,9 +83,11 @@ async def test_a_reserved_subscription_is_seen_but_not_consumed(shared):
 
 @on_virtual_time
 async def test_manage_on_a_channel_does_not_cover_another_whose_name_looks_like_its_partition():
-    async with reader_of_db("manage db", "read db:5432") as (ann, _, _):
+    async with service("db") as (ann, theirs, access):
+        await access.change(lambda rules: users.granted(rules, "ann", grants("db:5432")[:1]))
+        await access.wait_until_known()
         channel = await ann.open_channel("db:5432")
-        await join(channel)
+        await join(await theirs.open_channel("db:5432"))
         with pytest.raises(InvalidRequest, match="may not delete"):
             await channel.delete_subscription(NAME)
 
@@ -96,7 +101,7 @@ async def test_a_reader_creates_a_queue_with_settings_and_joins_it_again():
 
 @on_virtual_time
 async def test_a_worker_joins_a_queue_whose_partitions_have_different_settings():
-    async with reader_of_db() as (ann, theirs, _):
+    async with reader_of_db(f"use {NAME}") as (ann, theirs, _):
         await join(theirs.partition(1), shared=True, ack_wait_s=7)
         async with (await ann.open_channel("db")).subscribe(NAME, shared=True) as jobs:
             assert (await anext(jobs)).payload == b"x"

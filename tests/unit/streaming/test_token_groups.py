@@ -18,6 +18,7 @@ from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules, Who
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.tokens import VerifiedToken
+from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -192,6 +193,7 @@ async def test_no_two_callers_share_the_name_of_a_producer():
 async def test_a_group_or_a_named_issuers_user_is_stored_in_a_format_of_its_own(change):
     runtime = VirtualRuntime()
     records = StreamRecords(MemoryMetadata(runtime), runtime)
+    await records.change(codec.FEATURES, lambda _: Features(level=11))
     await AccessRecords(records, runtime).change(change)
     assert json.loads((await records.store.get(codec.ACCESS.path)).value)["format"] == 4
 

@@ -26,11 +26,18 @@ Holder = Annotated[
     str, typer.Argument(metavar="USER", help="A user, or Group:NAME for a group that tokens name.")
 ]
 RightName = Annotated[
-    str, typer.Argument(metavar="RIGHT", help="The permission: read, write, manage or operate.")
+    str,
+    typer.Argument(
+        metavar="RIGHT", help="The permission: read, write, manage, save, use or operate."
+    ),
 ]
 Names = Annotated[
     list[str] | None,
-    typer.Argument(metavar="CHANNELS...", help="Channel names, or prefixes followed by *."),
+    typer.Argument(
+        metavar="CHANNELS...",
+        help="Channel names, or prefixes followed by *. For use, the names of subscriptions, "
+        "queues, groups or replicas.",
+    ),
 ]
 Readable = Annotated[
     list[str] | None,
@@ -50,6 +57,23 @@ Manageable = Annotated[
         "--manage",
         metavar="NAMES",
         help="Allow creating and deleting these channels. Can be repeated.",
+    ),
+]
+Saveable = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--save",
+        metavar="NAMES",
+        help="Allow saving snapshots of replicas of these channels. Can be repeated.",
+    ),
+]
+Usable = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--use",
+        metavar="NAMES",
+        help="Allow using, resetting and deleting the subscriptions, queues, groups and replicas "
+        "with these names, whoever has created them. Can be repeated.",
     ),
 ]
 
@@ -74,6 +98,8 @@ def add(
     read: Readable = None,
     write: Writable = None,
     manage: Manageable = None,
+    save: Saveable = None,
+    use: Usable = None,
     operate: Annotated[
         bool, typer.Option("--operate", help="Allow draining nodes and moving pchannels.")
     ] = False,
@@ -95,7 +121,8 @@ def add(
     from woodpecker.streaming.core.access.users import make_grant
 
     session: Session = ctx.obj
-    given = {"read": read, "write": write, "manage": manage, "operate": ["*"] if operate else None}
+    given = {"read": read, "write": write, "manage": manage, "save": save, "use": use}
+    given["operate"] = ["*"] if operate else None
     grants = [make_grant(right, names) for right, all_ in given.items() for names in all_ or ()]
 
     async def work(client: Client) -> tuple[str, Rules, Rules]:
@@ -206,6 +233,8 @@ def _tell(text: str, before: Rules) -> None:
 
 def list_users(ctx: typer.Context) -> None:
     """List the users with their keys and permissions."""
+    from woodpecker.streaming.core.access.grants import grant_texts
+
     session: Session = ctx.obj
     rules = session.with_client(load_rules, reads=True)
     if session.is_json:
@@ -219,7 +248,7 @@ def list_users(ctx: typer.Context) -> None:
                 f"{key.number} (created {time_text(key.created_us // 1000)})" for key in user.keys
             ),
             user.certificate,
-            ", ".join(f"{grant.right} {grant.names}" for grant in user.grants),
+            ", ".join(grant_texts(rules, user.name, user.grants)),
             ", ".join(stored.mechanism for stored in user.passwords),
             str(acls[user.name] + acls["*"] or ""),
         )
@@ -348,7 +377,8 @@ def _grants(right: str, names: Sequence[str] | None) -> list[Grant]:
     from woodpecker.streaming.core.access.users import make_grant
 
     if not names and right != Right.OPERATE:
-        raise InvalidRequest(f"{right}: name the channels, or give '*' for all of them")
+        what = "subscriptions, queues, groups or replicas" if right == Right.USE else "channels"
+        raise InvalidRequest(f"{right}: name the {what}, or give '*' for all of them")
     return [make_grant(right, name) for name in names or ["*"]]
 
 

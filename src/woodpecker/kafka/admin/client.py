@@ -250,6 +250,7 @@ async def connect(
     logins: Sequence[Login | TokenLogin],
     runtime: Runtime,
     tls: ssl.SSLContext | None = None,
+    name: str = "woodpecker",
 ) -> KafkaClient:
     """Open a connection that the broker will serve, and close it with ``stack``.
 
@@ -262,7 +263,7 @@ async def connect(
     """
     refused = None
     for login in logins:
-        client = await stack.enter_async_context(KafkaClient(*address, tls=tls))
+        client = await stack.enter_async_context(KafkaClient(*address, tls=tls, name=name))
         try:
             if isinstance(login, TokenLogin):
                 check_private(address[0], has_tls=tls is not None)
@@ -273,7 +274,7 @@ async def connect(
             refused = refused or error
         else:
             return client
-    client = await stack.enter_async_context(KafkaClient(*address, tls=tls))
+    client = await stack.enter_async_context(KafkaClient(*address, tls=tls, name=name))
     # Kafka's protocol has no error for a missing login. A broker answers ApiVersions and then
     # closes the connection at the next request.
     await client.ask(ApiVersionsRequest())

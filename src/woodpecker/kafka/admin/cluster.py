@@ -10,6 +10,7 @@ from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.base.security.tokens import TokenLogin
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.admin.client import KafkaClient, Login, connect
+from woodpecker.kafka.groups.values import ADMIN_CLIENT
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import MetadataRequest
 
@@ -76,7 +77,7 @@ class Admin:
     async def _ask(self, broker: Address, request: Any, version: int | None = None) -> Any:  # noqa: ANN401  any message
         if broker not in self._clients:
             self._clients[broker] = await connect(
-                self._stack, broker, self._logins, self._runtime, self._tls
+                self._stack, broker, self._logins, self._runtime, self._tls, ADMIN_CLIENT
             )
         return await self._clients[broker].ask(request, version)
 

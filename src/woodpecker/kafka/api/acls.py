@@ -4,6 +4,7 @@ Grants are listed as ACLs too, but only ``woodpecker user`` can change them.
 """
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from itertools import groupby
 
 from woodpecker.errors import InvalidRequest
@@ -23,8 +24,8 @@ from woodpecker.streaming.core.access.acls import (
     check_acl,
     user_field,
 )
-from woodpecker.streaming.core.access.grants import Right, Rules
-from woodpecker.streaming.core.access.names import GROUP, GROUP_MARK
+from woodpecker.streaming.core.access.grants import Right, Rules, grants_by_holder, reserving
+from woodpecker.streaming.core.access.names import GROUP
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.unmatched import group_problem
 
@@ -43,7 +44,9 @@ _UNSUPPORTED_RESOURCES = {6: "DelegationToken", 7: "User"}
 _UNSUPPORTED_OPERATIONS = {13: "CreateTokens", 14: "DescribeTokens", 15: "TwoPhaseCommit"}
 # Tools copy what they list, so `operate` must not appear as Alter, which allows changing ACLs.
 _GRANTED = {
-    Right.READ: ((Resource.TOPIC, Operation.READ), (Resource.GROUP, Operation.READ)),
+    Right.READ: ((Resource.TOPIC, Operation.READ),),
+    Right.USE: ((Resource.GROUP, Operation.READ),),
+    Right.SAVE: (),
     Right.WRITE: ((Resource.TOPIC, Operation.WRITE),),
     Right.MANAGE: tuple(
         (Resource.TOPIC, operation)
@@ -102,10 +105,9 @@ async def describe(
 
 
 def _of_grants(rules: Rules) -> Iterator[Acl]:
-    holders = {user.name: user.grants for user in rules.users.values()}
-    holders |= {GROUP_MARK + group: grants for group, grants in rules.groups.items()}
-    for holder, grants in holders.items():
-        for grant in grants:
+    for holder, grants in grants_by_holder(rules).items():
+        older = [replace(grant, right=Right.USE) for grant in reserving(rules, holder, grants)]
+        for grant in (*grants, *older):
             is_prefix = grant.names != WILDCARD and grant.names.endswith(WILDCARD)
             pattern = grant.names[:-1] if is_prefix else grant.names
             for resource, operation in _GRANTED[grant.right]:

@@ -11,8 +11,9 @@ from woodpecker.kafka.api.described_settings import (
     described,
     described_topic,
 )
-from woodpecker.kafka.api.group_access import GroupAccess, check_queues
-from woodpecker.kafka.api.login import check, note, refusal
+from woodpecker.kafka.api.group_access import GroupAccess, is_readable
+from woodpecker.kafka.api.group_owners import check_against, check_queues
+from woodpecker.kafka.api.login import check, note, permissions_of
 from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.api.topics import (
     TOPICS_AT_ONCE,
@@ -235,13 +236,24 @@ async def _group_settings(context: RequestContext, name: str, action: Action) ->
 async def _check_group_changes(
     context: RequestContext, name: str, changes: Mapping[str, str | None]
 ) -> None:
-    """Raise KafkaRefusal unless the client may alter the queues that these changes can reach.
+    """Raise KafkaRefusal unless the client may alter the group and the queues that it can reach.
 
-    A group also applies its settings to the queue of its name in any topic that it reads later.
+    A group applies its settings to the queue of its name in any topic that it reads later, and
+    without an owner it may be anyone's by then.
     """
-    if changes.keys() & OF_QUEUES and refusal(context, Action.ALTER_SUBSCRIPTION, name):
-        topics = [topic.name for topic in await context.topics.list()]
-        check_queues(context, Action.ALTER_SUBSCRIPTION, name, topics)
+    if permissions_of(context).is_unlimited:
+        return
+    found, topics = await context.queues.configure(name, {}), await context.topics.list()
+    own = [topic for topic in topics if topic.partitions[0].vcid in found.vcids]
+    owner = found.owner if found.exists else None
+    check_against(context, Action.CONFIGURE_GROUP, name, owner, [topic.name for topic in own])
+    if not changes.keys() & OF_QUEUES:
+        return
+    if not owner:
+        for topic in topics:
+            if is_readable(context, topic.name):
+                check_against(context, Action.ALTER_SUBSCRIPTION, name, "", [topic.name])
+    await check_queues(context, Action.ALTER_SUBSCRIPTION, name, own)
 
 
 async def _configure_group(

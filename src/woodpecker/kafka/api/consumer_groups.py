@@ -14,6 +14,7 @@ from woodpecker.kafka.api.group_access import (
     may_subscribe,
 )
 from woodpecker.kafka.api.group_admin import proven_group
+from woodpecker.kafka.api.group_owners import check_owner
 from woodpecker.kafka.api.login import check_group
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
@@ -112,6 +113,7 @@ async def _heartbeat(
             owned=owned,
         )
 
+    check_owner(context, Action.USE_GROUP, name, claims=request.member_epoch == JOIN)
     running = context.coordinator.find(name)
     answer = await running.ask(make)
     running.watch(member, context.session.heartbeats)

@@ -7,7 +7,7 @@ the groups themselves.
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from woodpecker.kafka.api.login import SeenTopics, check, note, permissions_of, refusal
 from woodpecker.kafka.api.refusals import LoggedRefusal
@@ -65,20 +65,6 @@ def may_subscribe(context: RequestContext, topic: str, names: Sequence[str]) -> 
     return False
 
 
-def check_queues(
-    context: RequestContext, action: Action, group: str, topics: Iterable[str]
-) -> None:
-    """Raise KafkaRefusal unless the client may change a share group's queues in these topics.
-
-    They are the native queues of the same name, and need the same permissions [C1010]. Topics that
-    the client may not read are skipped, because the request fails for those anyway.
-    """
-    permissions = permissions_of(context)
-    for topic in topics:
-        if is_readable(context, topic) and not permissions.allow(action, group, topic):
-            check(context, action, group)
-
-
 class GroupAccess:
     """Makes the access decisions of one request. Call ``load`` first; no other method waits."""
 
@@ -101,12 +87,12 @@ class GroupAccess:
         """Return whether the group has topics and the client may read none of them."""
         if self.is_unlimited:
             return False
-        topics = {*_subscribed(group), *self._committed(stored)}
+        topics = {*subscribed(group), *self._committed(stored)}
         return bool(topics) and not any(is_readable(self._context, topic) for topic in topics)
 
     def reads_all(self, group: LiveGroup, stored: StoredGroup | None) -> bool:
         """Return whether the client may read every topic of the group."""
-        return self.is_unlimited or self._reads({*_subscribed(group), *self._committed(stored)})
+        return self.is_unlimited or self._reads({*subscribed(group), *self._committed(stored)})
 
     def shown_members(self, group: LiveGroup, stored: StoredGroup | None) -> list[LiveMember]:
         """Return only the members whose topics the client may all read, as metadata names them."""
@@ -124,7 +110,7 @@ class GroupAccess:
         """Raise KafkaRefusal if ACLs hide a topic that the server has assigned to a member."""
         permissions = permissions_of(self._context)
         is_checked = self.is_unlimited and not permissions.is_unlimited
-        if is_checked and not all(permissions.allow(Action.SEE, t) for t in _subscribed(group)):
+        if is_checked and not all(permissions.allow(Action.SEE, t) for t in subscribed(group)):
             text = "the group reads topics that this user may not describe"
             raise KafkaRefusal(Error.GROUP_AUTHORIZATION_FAILED, text)
 
@@ -162,7 +148,7 @@ async def check_newcomer(context: RequestContext, name: str, member_id: str) -> 
     if not group.members or member_id in group.members:
         return
     # The usual case is decided by the first member, without listing topics.
-    if any(is_readable(context, topic) for topic in _subscribed(group)):
+    if any(is_readable(context, topic) for topic in subscribed(group)):
         return
     access = GroupAccess(context)
     await access.load()
@@ -178,7 +164,8 @@ def _is_unlimited(context: RequestContext) -> bool:
     return permissions.has_only_acls or permissions.reads_everything
 
 
-def _subscribed(group: LiveGroup) -> Iterator[str]:
+def subscribed(group: LiveGroup) -> Iterator[str]:
+    """Yield the topics to which the members of a group subscribe."""
     if group.protocol_type == CONSUMER:
         for member in group.members.values():
             yield from known_topics(member)

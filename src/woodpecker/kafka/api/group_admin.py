@@ -6,6 +6,7 @@ from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api import share_admin
 from woodpecker.kafka.api.commits import all_vcids, topic_errors
 from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, GroupAccess, topic_error
+from woodpecker.kafka.api.group_owners import check_owner
 from woodpecker.kafka.api.login import check, note, permissions_of, refusal
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import group_error_of
@@ -186,6 +187,8 @@ async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Er
         note(context, "delete group", name, refused="it reads topics that this user may not read")
         is_hidden = access.is_hidden(running.group, stored)
         return Error.GROUP_ID_NOT_FOUND if is_hidden else Error.GROUP_AUTHORIZATION_FAILED
+    if stored is not None or running.group.members:
+        check_owner(context, Action.DELETE_GROUP, name)
     if running.group.members:
         return Error.NON_EMPTY_GROUP
     if stored is None:
@@ -220,6 +223,7 @@ async def delete_offsets(
         group, stored = running.group, running.log.groups.get(name)
         if (stored is None and not group.members) or access.is_hidden(group, stored):
             return OffsetDeleteResponse(error_code=Error.GROUP_ID_NOT_FOUND)
+        check_owner(context, Action.DELETE_GROUP, name, [topic.name for topic in request.topics])
         if group.members and group.protocol_type != CONSUMER:
             return OffsetDeleteResponse(error_code=Error.NON_EMPTY_GROUP)
         errors = _deletion_errors(context, request, group, known)

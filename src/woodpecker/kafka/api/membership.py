@@ -7,6 +7,7 @@ from functools import partial
 from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, all_topics, check_newcomer
+from woodpecker.kafka.api.group_owners import check_owner
 from woodpecker.kafka.api.login import check, check_group, is_admitted, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
@@ -149,7 +150,12 @@ async def join_group(context: RequestContext, request: JoinGroupRequest) -> Join
         )
 
     joined = await _ask(
-        context, request.group_id, make, lambda error: Joined(error=error), request.member_id
+        context,
+        request.group_id,
+        make,
+        lambda error: Joined(error=error),
+        request.member_id,
+        joins=True,
     )
     no_protocol = None if session.version >= NULL_PROTOCOL_VERSION else ""
     return JoinGroupResponse(
@@ -174,6 +180,7 @@ async def _ask[Answer: (Joined, Synced, Error)](
     changing: str | None = None,
     *,
     staying: str = "",
+    joins: bool = False,
 ) -> Answer:
     """Check permissions, pass an event to the group, and return the reply or ``failed(error)``.
 
@@ -186,6 +193,7 @@ async def _ask[Answer: (Joined, Synced, Error)](
         check_group(context, group)
         if changing is not None:
             await check_newcomer(context, group, changing)
+        check_owner(context, Action.USE_GROUP, group, claims=joins)
         running = context.coordinator.find(group)
         running.watch(staying, context.session.heartbeats)
         # Each kind of request has its own type of answer, which only the caller knows.
@@ -238,6 +246,7 @@ def heartbeat_at_once(
     if not (name and is_admitted(context)) or refusal(context, Action.USE_GROUP, name):
         return None
     try:
+        check_owner(context, Action.USE_GROUP, name)
         running = context.coordinator.find(name)
     except KafkaRefusal:
         return None
@@ -270,6 +279,7 @@ async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> Heart
         return HeartbeatResponse(error_code=Error.INVALID_GROUP_ID)
     try:
         check_group(context, name)
+        check_owner(context, Action.USE_GROUP, name)
         running = context.coordinator.find(name)
         running.watch(member, context.session.heartbeats)
         error = await running.ask(make)

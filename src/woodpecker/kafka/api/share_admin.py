@@ -7,10 +7,10 @@ from woodpecker.kafka.api import share_groups
 from woodpecker.kafka.api.group_access import (
     GROUPS_AT_ONCE,
     GroupAccess,
-    check_queues,
     sees_offsets,
     topic_error,
 )
+from woodpecker.kafka.api.group_owners import check_owner, check_queues
 from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.backend.queues import QueueProgress
@@ -143,7 +143,8 @@ async def alter_offsets(
         async with group.state.lock:
             if group.stored.is_created:
                 share_groups.check_exists(group, access)
-            check_queues(context, Action.RESET_SUBSCRIPTION, group.name, topics)
+                check_owner(context, Action.USE_GROUP, group.name, topics)
+            await check_queues(context, Action.RESET_SUBSCRIPTION, group.name, topics.values())
             await _check_empty(group)
             responses = [
                 await _alter(context, group, topic, topics.get(topic.topic_name))
@@ -182,7 +183,7 @@ async def _alter(
         vcid = topic.partitions[0].vcid
         await share_groups.create(context, group, has_topics=True)
         await group.note_topic(name, vcid)
-        await group.queues.reset(group.name, name, vcid, offsets)
+        await group.queues.reset(group.name, name, vcid, offsets, group.owner)
         note(context, f"set offsets in {name} of group", group.name)
     return api.AlteredShareTopic(
         topic_name=name, topic_id=_id_of(context, topic), partitions=answers
@@ -202,7 +203,8 @@ async def delete_offsets(
         topics = await _topics(context, [topic.topic_name for topic in request.topics])
         async with group.state.lock:
             share_groups.check_exists(group, access)
-            check_queues(context, Action.DELETE_SUBSCRIPTION, group.name, topics)
+            check_owner(context, Action.DELETE_GROUP, group.name, topics)
+            await check_queues(context, Action.DELETE_SUBSCRIPTION, group.name, topics.values())
             await _check_empty(group)
             for name in [topic.topic_name for topic in request.topics]:
                 error = _error_of(context, name, topics.get(name))
@@ -235,7 +237,9 @@ async def delete_group(context: RequestContext, name: str, access: GroupAccess) 
             text = "it reads topics that this user may not read"
             note(context, "delete group", name, refused=text)
             raise KafkaRefusal(Error.GROUP_AUTHORIZATION_FAILED, text)
-        check_queues(context, Action.DELETE_SUBSCRIPTION, name, group.stored.topics)
+        check_owner(context, Action.DELETE_GROUP, name)
+        topics = await _topics(context, list(group.stored.topics))
+        await check_queues(context, Action.DELETE_SUBSCRIPTION, name, topics.values())
         await _check_empty(group)
         for topic in list(group.stored.topics):
             await _delete_topic(group, topic)

@@ -7,7 +7,8 @@ from contextlib import suppress
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api.fetch import ANSWER_MAX_BYTES, WAIT_MAX_MS, count_consumer
 from woodpecker.kafka.api.group_access import all_topics
-from woodpecker.kafka.api.login import check, within_session
+from woodpecker.kafka.api.group_owners import check_against
+from woodpecker.kafka.api.login import check, permissions_of, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of, group_error_of
 from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.backend.queues import ShareQueues
@@ -274,7 +275,7 @@ class _SharePoll:
 
     def _usable(self) -> dict[Key, QueueWorker]:
         """Return the wanted partitions that may be read, and give the others their errors."""
-        usable, allowed = {}, set()
+        usable, allowed, caller = {}, set(), permissions_of(self._context).caller
         for key in self._session.wanted:
             partition = self._session.attached.get(key)
             if partition is None:
@@ -286,11 +287,21 @@ class _SharePoll:
                     check(self._context, Action.READ, partition.topic)
                     count_consumer(self._context, partition.topic)
                     allowed.add(partition.topic)
+                if caller and partition.owner != caller:
+                    self._check_owner(partition, caller)
                 usable[key] = partition
             except KafkaRefusal as refused:
                 self._session.detach(key)
                 self._refuse(key, partition.topic, refused)
         return usable
+
+    def _check_owner(self, partition: QueueWorker, caller: str) -> None:
+        """Check that the client may take a queue's messages, and claim it if it has no owner."""
+        check_against(
+            self._context, Action.USE_SUBSCRIPTION, self._request.group_id or "", partition.owner,
+            [partition.topic], Error.TOPIC_AUTHORIZATION_FAILED,
+        )  # fmt: skip
+        partition.claim(caller)
 
     async def _attach_all(self, keys: Sequence[Key]) -> None:
         """Attach to partitions together, because each waits for the writes that its log has begun."""

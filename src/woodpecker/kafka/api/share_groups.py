@@ -13,7 +13,8 @@ from woodpecker.kafka.api.group_access import (
     is_readable,
     may_subscribe,
 )
-from woodpecker.kafka.api.login import check, note
+from woodpecker.kafka.api.group_owners import check_owner, check_queues
+from woodpecker.kafka.api.login import check, note, permissions_of
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
 from woodpecker.kafka.backend.queues import ShareQueues
@@ -101,6 +102,7 @@ async def create(context: RequestContext, group: RunningShareGroup, *, has_topic
         raise LoggedRefusal(Error.GROUP_ID_NOT_FOUND, text)
     if problem := room_problem(group.log.share_groups, group.name, has_topics=has_topics):
         raise LoggedRefusal(Error.INVALID_REQUEST, problem)
+    check_owner(context, Action.USE_GROUP, group.name, claims=True)
     await group.log.record_shares([CreateShareGroup(group=group.name)])
 
 
@@ -139,11 +141,17 @@ async def _heartbeat(
     state, key = group.state, request.member_id
     if key not in state.members:
         await _check_newcomer(context, group)
+    if group.stored.is_created:
+        check_owner(context, Action.USE_GROUP, group.name)
     if request.member_epoch == LEAVE:
         state.remove(key)
         return ShareHeartbeatResponse(member_id=key, member_epoch=LEAVE)
     member = await _updated(context, request, state.members.get(key))
+    if added := [name for name, _, _ in member.topics if name not in group.stored.topics]:
+        await _check_added(context, group, added)
     await create(context, group, has_topics=bool(member.topics))
+    # Another user may have created it during the waits.
+    check_owner(context, Action.USE_GROUP, group.name, claims=True)
     _admit(context, group, member)
     is_ready = await _open_queues(group, member)
     assigned = assignment_of(member.topics, group.stored)
@@ -163,6 +171,13 @@ async def _heartbeat(
         ]
         response.assignment = Assignment(topic_partitions=topics)
     return response
+
+
+async def _check_added(context: RequestContext, group: RunningShareGroup, names: list[str]) -> None:
+    """Keep a group from taking over the queues that another user has under its name."""
+    if not permissions_of(context).is_unlimited:
+        topics = await context.topics.find(names)
+        await check_queues(context, Action.USE_SUBSCRIPTION, group.name, topics)
 
 
 def _problem(request: ShareHeartbeatRequest) -> str:

@@ -10,6 +10,7 @@ from functools import partial
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.kafka.api.commits import offsets_to_commit, topic_errors
 from woodpecker.kafka.api.group_access import check_newcomer
+from woodpecker.kafka.api.group_owners import check_owner
 from woodpecker.kafka.api.login import check, check_group, note, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.backend.transactions import LedTransactions
@@ -264,6 +265,7 @@ async def _commit(
         )
         # The offsets are sequenced before anything is awaited, so no later request overtakes them.
         context.session.free_connection()
+        check_owner(context, Action.USE_GROUP, group, claims=not error)
         if error:
             raise _NotMember(error)
 

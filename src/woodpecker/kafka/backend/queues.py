@@ -55,6 +55,7 @@ class QueueProgress:
     start: int
     lag: int
     workers: int
+    owner: str = ""
 
 
 class ShareQueues:
@@ -137,6 +138,7 @@ class ShareQueues:
         vcid: int,
         starts: Mapping[int, int],
         settings: Mapping[str, str],
+        owner: str = "",
     ) -> None:
         """Create the queues that are missing, and apply ``settings`` to all of them.
 
@@ -150,7 +152,7 @@ class ShareQueues:
             fields = _queue_fields(channel, group)
             # Native workers create their queue in all partitions, so this one was added later [C93].
             start = _start(EARLIEST if initial.get("holds") else starts[index])
-            found = await self._ask(CreateQueue(**fields, **initial, start=start))
+            found = await self._ask(CreateQueue(**fields, **initial, start=start, owner=owner))
             if any(getattr(found, name) != value for name, value in given.items()):
                 await self._ask(ChangeQueue(**fields, **given))
 
@@ -163,18 +165,22 @@ class ShareQueues:
         async def describe(channel: Channel, index: int) -> None:
             for queue in (await self._ask(ListQueues(**_queue_fields(channel, group)))).queues:
                 lag = queue.waiting + queue.running + queue.delayed
-                found[index] = QueueProgress(start=queue.first, lag=lag, workers=queue.workers)
+                found[index] = QueueProgress(
+                    start=queue.first, lag=lag, workers=queue.workers, owner=queue.owner
+                )
 
         await self._in_partitions(topic, vcid, describe)
         return found
 
-    async def reset(self, group: str, topic: str, vcid: int, offsets: Mapping[int, int]) -> None:
+    async def reset(
+        self, group: str, topic: str, vcid: int, offsets: Mapping[int, int], owner: str = ""
+    ) -> None:
         """Let queues begin again at an offset, and create those that are missing."""
         initial = await self._settings_for_new(group, topic, vcid)
 
         async def reset(channel: Channel, index: int) -> None:
             fields = _queue_fields(channel, group)
-            await self._ask(CreateQueue(**fields, **initial, offset=offsets[index]))
+            await self._ask(CreateQueue(**fields, **initial, offset=offsets[index], owner=owner))
             await self._ask(ResetQueue(**fields, offset=offsets[index]))
 
         await self._in_partitions(topic, vcid, reset, offsets)

@@ -16,7 +16,9 @@ from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.queues.rules import Blame, Loss
 from woodpecker.streaming.core.queues.spans import Range, merged
+from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.ownership import claim
 from woodpecker.streaming.node.queues.chunks import Handout
 from woodpecker.streaming.node.queues.queue import Queue
 
@@ -65,6 +67,18 @@ class QueueWorker:
     def lock_ms(self) -> int:
         """How long a message stays locked."""
         return self._queue.settings.ack_wait_ms
+
+    @property
+    def owner(self) -> str | None:
+        """The owner of the queue, as ``may_change`` takes it."""
+        return self._leader.sequenced.owner_of(self._queue.vcid, self._queue.name)
+
+    def claim(self, owner: str) -> None:
+        """Give the queue an owner, unless it has one. Raises: KafkaRefusal."""
+        try:
+            claim(self._leader, self._queue.vcid, self._queue.name, owner)
+        except Refused as error:
+            raise refused(error.refusal) from error
 
     @property
     def held(self) -> int:

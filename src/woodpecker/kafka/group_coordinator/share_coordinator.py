@@ -135,6 +135,11 @@ class RunningShareGroup:
         return self.log.share_groups.get(self.name) or ShareGroup()
 
     @property
+    def owner(self) -> str:
+        """The owner of the group and of the queues that it creates, or ""."""
+        return self.log.leader.sequenced.group_owners.get(self.name, "")
+
+    @property
     def settings(self) -> Mapping[str, str]:
         """The group's own settings, and the broker's defaults for others."""
         return {**self._defaults, **self.stored.settings}
@@ -217,7 +222,7 @@ class RunningShareGroup:
             applied = wanted
             names.update(applied)
             changes = {key: value_of(self.settings, key) for key in names}
-            await self.queues.open(self.name, name, vcid, starts, changes)
+            await self.queues.open(self.name, name, vcid, starts, changes, self.owner)
         after = SharedTopic(vcid=vcid, partitions=partitions, applied=wanted)
         if after != before:
             await self.set_topic(name, after)

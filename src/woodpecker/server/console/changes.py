@@ -11,6 +11,7 @@ from woodpecker.server.console.channels import find_channel
 from woodpecker.server.console.commands import Plan, operands
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
+from woodpecker.server.console.owners import owner_of_group, owner_of_subscription
 from woodpecker.server.console.slow_reads import in_time
 from woodpecker.streaming.client.channel import Channel, consume_parts
 from woodpecker.streaming.client.messages import Tick
@@ -27,11 +28,14 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
     name, cursor = check_name(asked.name, "channel"), check_name(asked.subscription, "cursor")
     start = start_of(asked.to, "to")
     parse_lasting_start(start, backend.runtime.now_us())  # refuses a time in the future
-    number = str((await find_channel(backend, name)).vcid)
+    found = await find_channel(backend, name)
+    number, owner = str(found.vcid), ""
+    if not backend.reception.allows(Action.RESET_SUBSCRIPTION, cursor, name):
+        owner = await owner_of_subscription(backend, found, cursor)
     words = operands(name, cursor, asked.to, options=["--if-number", number])
     plan = Plan(
         words=["subscription", "reset", *words],
-        action=Action.RESET_SUBSCRIPTION, name=cursor, topic=name, confirm=number,
+        action=Action.RESET_SUBSCRIPTION, name=cursor, topic=name, owner=owner, confirm=number,
     )  # fmt: skip
     if asked.confirm:
         return await plan.apply(backend, asked.confirm)
@@ -122,20 +126,26 @@ async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
     time_ms, offset = parse_kafka_position(asked.to)
     topic, partition = partition_of(asked.topic)
     backend.reception.check(Action.READ, topic, VISITOR.get())
-    number = str((await find_channel(backend, topic)).vcid)
+    found = await find_channel(backend, topic)
+    number = str(found.vcid)
     words = operands(asked.name, asked.topic, asked.to, options=["--if-number", number])
-    plan = Plan(
-        words=["group", "reset", *words], action=Action.USE_GROUP, name=asked.name, confirm=number
-    )
     admin = await admin_of(backend)
     if admin is None:
         raise NotFound("this service has no Kafka port")
     async with admin:
+        # The command runs with the cluster's secret, and would create a group that is not found.
+        group, owner = await admin.describe(asked.name), ""
+        # To manage one topic is no permission on a group that reads only others.
+        managed = topic if any(part.topic == topic for part in group.partitions) else ""
+        if not backend.reception.allows(Action.RESET_GROUP, asked.name, managed):
+            is_shared = await admin.protocol_of(asked.name) == "share"
+            owner = await owner_of_group(backend, asked.name, found if is_shared else None)
+        plan = Plan(
+            words=["group", "reset", *words], action=Action.RESET_GROUP,
+            name=asked.name, topic=managed, owner=owner, confirm=number,
+        )  # fmt: skip
         if asked.confirm:
-            # The command runs with the cluster's secret, so the visitor must see the group.
-            await admin.exists(asked.name)
             return await plan.apply(backend, asked.confirm)
-        group = await admin.describe(asked.name)
         wanted = await admin.offsets_at(topic, time_ms, offset, partition)
         bounds = await admin.bounds(topic)
     committed = {part.partition: part.offset for part in group.partitions if part.topic == topic}

@@ -34,7 +34,7 @@ class Plan:
     """A command, and the permission that a visitor needs for it.
 
     Attributes:
-        name, topic: what the permission is about, as for ``Authenticator.check``.
+        name, topic, owner: what the permission is about, as for ``Authenticator.check``.
         confirm: what the request must repeat from the preview.
         needs_yes: whether the command asks at a terminal. A copied command still does.
     """
@@ -44,11 +44,12 @@ class Plan:
     name: str
     confirm: str
     topic: str = ""
+    owner: str = ""
     needs_yes: bool = False
 
     def preview(self, backend: Backend, effect: str, *, is_harmless: bool = False) -> Change:
         """Return the command with its effect, also to a visitor who cannot run it here."""
-        why_not = backend.reception.why_not(self.action, self.name, self.topic)
+        why_not = backend.reception.why_not(self.action, self.name, self.topic, self.owner)
         why_not = why_not or ("" if backend.view.may_change else READ_ONLY)
         return Change(
             command=shlex.join(["woodpecker", *self.words]),
@@ -63,7 +64,7 @@ class Plan:
     async def apply(self, backend: Backend, confirm: str) -> Change:
         """Run the command. Raises: AccessDenied, Conflict, InvalidRequest, Unavailable."""
         # The command runs with the cluster's secret, so this is the only check of the visitor.
-        backend.reception.check(self.action, self.name, VISITOR.get(), self.topic)
+        backend.reception.check(self.action, self.name, VISITOR.get(), self.topic, self.owner)
         if not backend.view.may_change:
             raise Conflict(READ_ONLY)
         if confirm != self.confirm:

@@ -82,9 +82,12 @@ class AccessPolicy(Protocol):
         """Return whether the visitor's credential is still valid."""
 
     def refusal(
-        self, action: Action, name: str, visitor: Visitor, topic: str = ""
+        self, action: Action, name: str, visitor: Visitor, topic: str = "", owner: str = ""
     ) -> Refusal | None:
-        """Return why the visitor lacks this permission on ``name``, or None if they have it."""
+        """Return why the visitor lacks this permission on ``name``, or None if they have it.
+
+        ``owner`` is that of the subscription or group, if it has one.
+        """
 
     def reads_everything(self, visitor: Visitor) -> bool:
         """Return whether the visitor may read every channel."""
@@ -121,9 +124,12 @@ class UsersOnly:
         return self._authorizer.is_current(visitor)
 
     def refusal(
-        self, action: Action, name: str, visitor: Visitor, topic: str = ""
+        self, action: Action, name: str, visitor: Visitor, topic: str = "", owner: str = ""
     ) -> Refusal | None:
         principal = visitor or Principal()
+        if owner:
+            channels = (topic,) if topic else ()
+            return self._authorizer.owner_refusal(action, name, principal, owner, channels)
         found = self._authorizer.refusal(action, name, principal, topic)
         if found is None or action is not Action.CREATE or found.kind is not ErrorCode.NOT_FOUND:
             return found
@@ -164,7 +170,7 @@ class OwnerOnly:
         return bool(visitor == OWNER)
 
     def refusal(
-        self, action: Action, name: str, visitor: Visitor, topic: str = ""
+        self, action: Action, name: str, visitor: Visitor, topic: str = "", owner: str = ""
     ) -> Refusal | None:
         """The owner may see everything."""
         return None
@@ -271,7 +277,9 @@ class Authenticator:
             raise AccessDenied(LOGIN, gate.how)
         return visitor
 
-    def check(self, action: Action | None, name: str, visitor: Visitor, topic: str = "") -> None:
+    def check(
+        self, action: Action | None, name: str, visitor: Visitor, topic: str = "", owner: str = ""
+    ) -> None:
         """Check that the visitor is still logged in and has the permission for ``action``.
 
         Raises: AccessDenied.
@@ -281,7 +289,7 @@ class Authenticator:
             return
         if visitor is None or not gate.is_current(visitor):
             raise AccessDenied(LOGIN, gate.how)
-        refusal = None if action is None else gate.refusal(action, name, visitor, topic)
+        refusal = None if action is None else gate.refusal(action, name, visitor, topic, owner)
         if refusal is not None:
             gate.note(str(action), name, visitor, refusal.message)
             raise AccessDenied(str(refusal.kind), refusal.message)
@@ -316,8 +324,8 @@ class Authenticator:
         """Return whether ``VISITOR`` has a permission. Listings filter by it, without an audit."""
         return not self.why_not(action, name, topic)
 
-    def why_not(self, action: Action, name: str, topic: str = "") -> str:
+    def why_not(self, action: Action, name: str, topic: str = "", owner: str = "") -> str:
         """Return why ``VISITOR`` lacks a permission, or "" if they have it. Nothing is audited."""
         gate = self._find_gate()
-        refusal = None if gate.is_open else gate.refusal(action, name, VISITOR.get(), topic)
+        refusal = None if gate.is_open else gate.refusal(action, name, VISITOR.get(), topic, owner)
         return "" if refusal is None else refusal.message

@@ -5,6 +5,8 @@ from dataclasses import asdict
 from woodpecker.server.console.answers import Answer
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.backend import Backend
+from woodpecker.streaming.core.access.grants import grant_texts
+from woodpecker.streaming.core.access.names import GROUP_MARK
 
 
 class User(Answer):
@@ -67,14 +69,14 @@ async def list_users(backend: Backend, _: Asked) -> Users:
             keys=[key.number for key in user.keys],
             passwords=[password.mechanism for password in user.passwords],
             certificate=user.certificate,
-            grants=[f"{grant.right} {grant.names}" for grant in user.grants],
+            grants=grant_texts(rules, user.name, user.grants),
         )
         for user in rules.users.values()
     ]
     return Users(
         users=users,
         groups=[
-            UserGroup(name=name, grants=[f"{grant.right} {grant.names}" for grant in grants])
+            UserGroup(name=name, grants=grant_texts(rules, GROUP_MARK + name, grants))
             for name, grants in rules.groups.items()
         ],
         acls=[Acl(**acl.facts) for acl in rules.acls],

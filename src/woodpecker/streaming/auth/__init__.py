@@ -14,6 +14,11 @@ which grant (``streaming/core/access/grants.py``) allow each action. The protoco
   ``streaming/node/channel_authorizer.py``.
 - HTTP requests are checked in ``server/console/login.py``.
 
+Subscriptions, queues, groups and replicas also have owners, and ``may_change`` in
+``streaming/core/access/ownership.py`` decides about those. It is asked where the owner is stored:
+by a partition's leader, by a group's coordinator (``kafka/api/group_owners.py``), and for replicas
+by the cluster's coordinator, which gets the caller's ``Standing`` with the request.
+
 All ports pass OAuth tokens through the ``Authorizer`` to ``verifier.py``, and ``issuer_keys.py``
 keeps each issuer's keys. ``streaming/core/access/tokens.py`` decides whom a token admits. Its
 groups are part of the caller's ``Who``, so they reach every cache, and other members too

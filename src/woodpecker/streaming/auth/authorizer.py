@@ -35,7 +35,7 @@ from woodpecker.base.security.scram import (
 )
 from woodpecker.log.rules.ids import MAX_NAME_CHARS
 from woodpecker.streaming.auth.channel_quotas import ChannelQuotas
-from woodpecker.streaming.auth.denials import explain
+from woodpecker.streaming.auth.denials import explain, explain_ownership
 from woodpecker.streaming.core.access.acls import Resource
 from woodpecker.streaming.core.access.callers import caller_of
 from woodpecker.streaming.core.access.events import Event
@@ -48,6 +48,7 @@ from woodpecker.streaming.core.access.grants import (
     known_by_certificate,
 )
 from woodpecker.streaming.core.access.names import CLUSTER_USER
+from woodpecker.streaming.core.access.ownership import may_change, obstacle
 from woodpecker.streaming.core.access.permissions import NEEDS, Action, Permissions
 from woodpecker.streaming.core.access.tokens import (
     TOKEN_MAX_CHARS,
@@ -198,9 +199,8 @@ class Authorizer:
         self._passwords: dict[bytes, Principal] = {}
         self._scram_secrets: dict[tuple[bytes, str], StoredKey] = {}  # by secret and hash
         self._permissions: dict[tuple[Who, str], Permissions] = {}  # by caller and host
-        self._decisions: dict[
-            tuple[str, frozenset[str], str, Action, str, str], Refusal | None
-        ] = {}
+        # Each key begins with the caller's name and groups.
+        self._decisions: dict[tuple[object, ...], Refusal | None] = {}
         self._watchers: dict[int, Callable[[], None]] = {}
         self._watched = 0
         self._unmatched: set[str] = set()
@@ -340,6 +340,40 @@ class Authorizer:
             return Refusal(kind=ErrorCode.NOT_FOUND, message=f"there is no channel {name!r}")
         text = explain(permissions, principal.who, action, name)
         return Refusal(kind=ErrorCode.DENIED, message=text)
+
+    def owner_refusal(
+        self,
+        action: Action,
+        name: str,
+        principal: Principal,
+        owner: str | None,
+        channels: tuple[str, ...] = (),
+    ) -> Refusal | None:
+        """Return why ``principal`` may not do this to a subscription, queue or group [C1010].
+
+        Args:
+            owner: as for ``may_change``.
+            channels: those that it reads.
+        """
+        who = principal.who
+        if who.is_member:
+            return None
+        if self.rules is None or self._is_outdated:
+            return unread() if self.rules is None else outdated()
+        if self.rules.is_open:
+            return None
+        key = who.user, who.groups, principal.host, action, name, owner, channels
+        if key in self._decisions:
+            return self._decisions[key]
+        permissions, found = self.permissions(principal), None
+        if not may_change(standing := permissions.standing(action, name, channels), owner):
+            text = explain_ownership(permissions, who, action, name, obstacle(standing, owner))
+            found = Refusal(kind=ErrorCode.DENIED, message=text)
+        if len(self._decisions) >= _KNOWN_DECISIONS:
+            self._decisions.clear()
+        if len(name) <= MAX_NAME_CHARS and len(channels) <= 1:
+            self._decisions[key] = found
+        return found
 
     def check(self, action: Action, name: str = "", topic: str = "") -> None:
         """Raise ``Refused`` if ``refusal`` finds a reason to refuse the current principal."""

@@ -18,7 +18,7 @@ from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.auth.replicas import describe_visible, readable_reports
 from woodpecker.streaming.core.access.acls import Resource
 from woodpecker.streaming.core.access.grants import Grant, Right
-from woodpecker.streaming.core.access.names import producer_prefix
+from woodpecker.streaming.core.access.names import broadcast_prefix, producer_prefix
 from woodpecker.streaming.core.access.permissions import NEEDS, Action
 from woodpecker.streaming.core.channels.modes import asked_mode
 from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX, POLICY, PREFIX
@@ -30,7 +30,7 @@ from woodpecker.streaming.core.records import topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
-from woodpecker.streaming.requests.base import Service, declaration_of, members_only
+from woodpecker.streaming.requests.base import Callers, Service, declaration_of, members_only
 from woodpecker.streaming.requests.broadcasts import SendBroadcast
 from woodpecker.streaming.requests.existing import check_existing
 from woodpecker.streaming.requests.replicas import (
@@ -128,8 +128,34 @@ async def _ask_as(
 ) -> Any:  # noqa: ANN401  the request's reply
     # These callers may do everything.
     if principal.who.is_member or authorizer.is_open:
-        return await ask(request)
+        return await ask(await _with_standing(authorizer, principal, request, ask))
     return await _ask_as_user(authorizer, principal, request, ask)
+
+
+async def _with_standing(
+    authorizer: Authorizer, principal: Principal, request: Request[Any], ask: Ask
+) -> Request[Any]:
+    """Tell the coordinator, which knows the owners but not the caller, what that caller may do."""
+    ref = getattr(request, "replica", None)
+    if ref is None and not isinstance(request, requests.ScopeSubscription):
+        return request
+    if not (permissions := authorizer.permissions(principal)).caller:
+        return request
+    if isinstance(request, requests.ScopeSubscription) and not principal.who.is_member:
+        action, name = Action.USE_SUBSCRIPTION, request.subscription
+        return replace(request, standing=permissions.standing(action, name, [request.name]))
+    if not isinstance(ref, ReplicaRef):
+        return request
+    # A member that relays a user's request has filled it in already.
+    is_relayed = principal.who.is_member and ref.standing is not None
+    needs = declaration_of(request).needs
+    if is_relayed or isinstance(needs, Callers) or Action.MANAGE_REPLICAS not in needs:
+        return request
+    channel = ref.channel
+    if not permissions.allow(Action.TRIM, channel):
+        channel = await _topic_of(authorizer, channel, ask) or channel
+    standing = permissions.standing(Action.MANAGE_REPLICAS, ref.name, [channel])
+    return replace(request, replica=replace(ref, standing=standing))  # type: ignore[type-var]  # all are dataclasses
 
 
 async def _ask_as_user(
@@ -165,7 +191,7 @@ async def _ask_as_user(
             pass  # the node authorizes it
         case _:
             await _check_declared(authorizer, request, ask)
-    return await ask(request)
+    return await ask(await _with_standing(authorizer, principal, request, ask))
 
 
 async def _check_declared(authorizer: Authorizer, request: Request[Any], ask: Ask) -> None:
@@ -207,11 +233,15 @@ async def _within_quotas(authorizer: Authorizer, ask: Ask, request: Request[Any]
 
 async def _check(authorizer: Authorizer, action: Action, name: str, ask: Ask) -> None:
     """Call ``Authorizer.check``, after looking up the topic if ``name`` may be a partition."""
-    topic = ""
-    if authorizer.needs_topic(name, PRINCIPAL.get()):
-        found = await ask(requests.Locate(names=(name,)))
-        topic = next((channel.topic for channel in found.channels), "")
-    authorizer.check(action, name, topic)
+    authorizer.check(action, name, await _topic_of(authorizer, name, ask))
+
+
+async def _topic_of(authorizer: Authorizer, name: str, ask: Ask) -> str:
+    """Return the topic of a partition if a permission of the caller depends on it, or ""."""
+    if not authorizer.needs_topic(name, PRINCIPAL.get()):
+        return ""
+    found = await ask(requests.Locate(names=(name,)))
+    return next((channel.topic for channel in found.channels), "")
 
 
 async def _check_target(authorizer: Authorizer, name: str, ask: Ask) -> None:
@@ -288,11 +318,10 @@ async def _of_own_broadcast(
     principal: Principal, request: requests.Broadcast | requests.GetBroadcast, ask: Ask
 ) -> requests.BroadcastInfo:
     """Run a broadcast request with its key and resources in the user's own namespace."""
-    own: Request[Any] = replace(request, key=own_name(principal, request.key))
+    prefix = broadcast_prefix(principal.who.user)
+    own: Request[Any] = replace(request, key=prefix + request.key)
     if isinstance(own, requests.Broadcast):
-        resources = tuple(own_name(principal, name) for name in own.resources)
-        own = replace(own, resources=resources, user_prefix=own_name(principal, ""))
+        resources = tuple(prefix + name for name in own.resources)
+        own = replace(own, resources=resources, user_prefix=prefix)
     found = await ask(own)
-    return cast(
-        "requests.BroadcastInfo", replace(found, key=strip_user_prefix(principal, found.key))
-    )
+    return cast("requests.BroadcastInfo", replace(found, key=found.key.removeprefix(prefix)))

@@ -45,6 +45,7 @@ ARCHIVE_FORMAT = 2  # of the checkpoints record of a log that has an archive
 ACLS_FORMAT = 2  # of access rules with ACLs or passwords, which older commands would drop
 READ_QUOTAS_FORMAT = 3  # of access rules with a quota on reading, for the same reason
 LEVEL_7_FORMAT = 4  # of access rules with anything that feature level 7 adds
+OWNERS_FORMAT = 5  # of access rules whose new grants to read reserve no names
 PINNED_FORMAT = 2  # of a pchannel with a mode, which older commands would change or drop
 OPTIONS_FORMAT = 2  # of a broadcast with options, which an older coordinator would drop
 GROWING_FORMAT = 2  # of a channel whose growth is unfinished, which older commands would forget
@@ -81,7 +82,7 @@ _KINDS: dict[type[object], str] = {
 }
 _NEWEST_FORMATS: dict[type[object], int] = {
     CheckpointsRecord: ARCHIVE_FORMAT,
-    Rules: LEVEL_7_FORMAT,
+    Rules: OWNERS_FORMAT,
     PchannelRecord: PINNED_FORMAT,
     BroadcastRecord: OPTIONS_FORMAT,
     VchannelRecord: GROWING_FORMAT,
@@ -192,6 +193,8 @@ def encode(record: object, *, nonce: str) -> bytes:
         number = LEVEL_7_FORMAT
     if isinstance(record, Rules) and record.has_groups_or_issuers:
         number = LEVEL_7_FORMAT
+    if isinstance(record, Rules) and record.reserving is not None:
+        number = OWNERS_FORMAT
     if isinstance(record, PchannelRecord) and record.mode:
         number = PINNED_FORMAT
     if isinstance(record, BroadcastRecord) and record.options is not None:

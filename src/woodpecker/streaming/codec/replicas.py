@@ -1,5 +1,6 @@
 """Encodes a replica's record and a snapshot's head as JSON, in the envelope that all records have."""
 
+from msgspec import to_builtins
 from msgspec.json import Decoder
 
 from woodpecker.log.formats import envelope
@@ -9,17 +10,22 @@ from woodpecker.streaming.core.replicas.records import ReplicaRecord, SnapshotHe
 
 RECORD, HEAD = "replica", "replicahead"
 MAX_HEAD_BYTES = 16 << 20
+OWNED_FORMAT = 2  # of a record with an owner, which older commands would drop
 _RECORD, _HEAD = Decoder(ReplicaRecord), Decoder(SnapshotHead)
 
 
 def encode_replica(record: ReplicaRecord) -> bytes:
     """Encode a record as the data of a cursor. Raises: InvalidRequest: it is too large."""
-    return envelope.encode(RECORD, record, MAX_CURSOR_DATA_BYTES)
+    if record.owner:
+        return envelope.encode(RECORD, record, MAX_CURSOR_DATA_BYTES, format_number=OWNED_FORMAT)
+    fields = to_builtins(record)
+    del fields["owner"]
+    return envelope.encode(RECORD, fields, MAX_CURSOR_DATA_BYTES)
 
 
 def decode_replica(data: Buffer, *, where: str = RECORD) -> ReplicaRecord:
     """Decode a record. Raises: Corrupt, or InvalidRequest if a newer version wrote it."""
-    return envelope.decode(RECORD, data, _RECORD, MAX_CURSOR_DATA_BYTES, where)
+    return envelope.decode(RECORD, data, _RECORD, MAX_CURSOR_DATA_BYTES, where, newest=OWNED_FORMAT)
 
 
 def encode_head(head: SnapshotHead) -> bytes:

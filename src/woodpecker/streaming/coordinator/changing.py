@@ -152,6 +152,8 @@ class Changes:
         try:
             known = next(iter(await self._catalog.find([request.name])), None)
             wanted = decide(known)
+            if wanted != known:
+                await self._inheriting.check_owner(wanted, request)
             if request.completes and wanted.partitions > 1:
                 name = partition_name(wanted.name, wanted.partitions - 1)
                 last = await self._catalog.find([name])

@@ -8,6 +8,7 @@ from typing import Any
 
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.streaming import requests
+from woodpecker.streaming.auth.denials import check_owner
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.holds import Holds
 from woodpecker.streaming.coordinator.owners import Owners
@@ -18,8 +19,9 @@ from woodpecker.streaming.core.records import VchannelRecord, partition_name, pa
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start, StartForm, Where
 
-# The filter of each ordinary subscription and the settings of each queue, by name.
-Subscriptions = dict[str, Where | QueueSettings]
+# The filter of an ordinary subscription or the settings of a queue, and its owner.
+Definition = tuple[Where | QueueSettings, str]
+Subscriptions = dict[str, Definition]
 
 _EARLIEST = Start(form=StartForm.EARLIEST)
 
@@ -42,7 +44,7 @@ class Inheriting:
         found = await self._list(added)
         for partition, own in zip(added, found, strict=True):
             for name in inheritance.outdated(own, wanted):
-                await self._delete(partition, name, own.pop(name))
+                await self._delete(partition, name, own.pop(name)[0])
         await self._fill(added, found, wanted)
         if first.has_had_holds:
             await self._holds.inherit(topic, added)
@@ -73,6 +75,14 @@ class Inheriting:
             return False
         in_first, in_last = await self._list([topic, last])
         return not in_first.keys() <= in_last.keys()
+
+    async def check_owner(self, topic: VchannelRecord, request: requests.ScopeSubscription) -> None:
+        """Refuse a user who would change which partitions inherit another user's subscription."""
+        name = request.subscription
+        if request.standing is not None and (
+            found := (await self._subscriptions_of(topic)).get(name)
+        ):
+            check_owner(request.standing, f"use subscription {name!r}", name, found[1])
 
     async def _in_order(self, topic: VchannelRecord, count: int) -> list[VchannelRecord]:
         by_name = {record.name: record for record in (topic, *await self._partitions.of(topic))}
@@ -134,7 +144,9 @@ class Inheriting:
     ) -> Subscriptions:
         pchannel, vcid = partition.pchannel, partition.vcid
         cursors = cursors or await self._cursors_of(partition)
-        found: Subscriptions = {cursor.cursor: cursor.where for cursor in cursors.cursors}
+        found: Subscriptions = {
+            cursor.cursor: (cursor.where, cursor.owner) for cursor in cursors.cursors
+        }
         try:
             queues = await self._ask(partition, requests.ListQueues(pchannel=pchannel, vcid=vcid))
         except Refused as error:
@@ -143,7 +155,7 @@ class Inheriting:
                 return found
             raise
         for queue in queues.queues:
-            found[queue.name] = QueueSettings(**_settings_of(queue))
+            found[queue.name] = QueueSettings(**_settings_of(queue)), queue.owner
         return found
 
     async def _fill(
@@ -153,7 +165,7 @@ class Inheriting:
         wanted: Subscriptions,
     ) -> None:
         missing = (
-            (partition, name, definition)
+            (partition, name, *definition)
             for partition, own in zip(partitions, found, strict=True)
             for name, definition in wanted.items()
             if name not in own
@@ -161,21 +173,24 @@ class Inheriting:
         await in_waves(lambda missed: self._create(*missed), missing, CHANGED_AT_ONCE)
 
     async def _create(
-        self, partition: VchannelRecord, name: str, definition: Where | QueueSettings
+        self, partition: VchannelRecord, name: str, definition: Where | QueueSettings, owner: str
     ) -> None:
         if isinstance(definition, Where):
-            await self._create_cursor(partition, name, definition)
+            await self._create_cursor(partition, name, definition, owner)
             return
         request = requests.CreateQueue(
             pchannel=partition.pchannel,
             vcid=partition.vcid,
             name=name,
             start=_EARLIEST,
+            owner=owner,
             **_settings_of(definition),
         )
         await self._ask(partition, request)
 
-    async def _create_cursor(self, partition: VchannelRecord, name: str, where: Where) -> None:
+    async def _create_cursor(
+        self, partition: VchannelRecord, name: str, where: Where, owner: str
+    ) -> None:
         request = requests.OpenCursor(
             pchannel=partition.pchannel,
             vcid=partition.vcid,
@@ -184,6 +199,8 @@ class Inheriting:
             where=where,
             attach=False,
             create=True,
+            is_inherited=True,
+            owner=owner,
         )
         await self._ask(partition, request)
 

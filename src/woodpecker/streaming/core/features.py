@@ -21,7 +21,8 @@
        journals prove read points
 11     added partitions cut every partition; conditional writes; the holds and snapshots of replicas
 12     a redrive reopens the originals of dead letters; channels grow under idle ordered queues;
-       partitions with conditional writes take only their own keys
+       partitions with conditional writes take only their own keys;
+       subscriptions, queues, groups and replicas have owners; the permissions ``use`` and ``save``
 =====  =======================================================================================
 
 A new store begins at the newest level, and the level is never lowered. This version serves stores from
@@ -57,6 +58,8 @@ REOPENED_JOBS = 12
 KEY_GUARDS = 12
 # An older coordinator would publish added partitions without waiting for ordered queues [C965].
 ORDERED_GROWTH = 12
+# An older member would not know owners, and would take any grant to read for a grant on names.
+OWNERS = 12
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

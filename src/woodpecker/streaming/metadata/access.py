@@ -23,6 +23,7 @@ from woodpecker.streaming.core.backup.notes import (
     takes_away,
     within,
 )
+from woodpecker.streaming.metadata.features import read_level
 from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
@@ -151,11 +152,12 @@ class AccessRecords:
         """Return the rules before and after the change."""
         before = after = Rules()
         replaced: Rules | None = None
+        level, now_us = await read_level(self._records), self._runtime.now_us()
 
         def decided(found: Rules | None) -> Rules:
             nonlocal before, after
             before = found or Rules()
-            after = decide(before)
+            after = users.at_level(before, decide(before), level, now_us)
             return after
 
         async def prepare(_version: str | None) -> None:

@@ -36,10 +36,15 @@ async def require_served_level(records: StreamRecords) -> None:
 
     Raises: InvalidRequest: the store is too old or too new. Unavailable.
     """
+    if problem := level_problem(await read_level(records)):
+        raise InvalidRequest(problem)
+
+
+async def read_level(records: StreamRecords) -> int:
+    """Return what ``find_level`` would, without writing anything. Raises: WoodpeckerError."""
     # A new store gets its level before its first log, so the counters are read first.
     counters = (await records.load(COUNTERS)).record
-    if problem := level_problem(first_level((await records.load(FEATURES)).record, counters).level):
-        raise InvalidRequest(problem)
+    return first_level((await records.load(FEATURES)).record, counters).level
 
 
 async def check_members(records: StreamRecords, level: int) -> str:

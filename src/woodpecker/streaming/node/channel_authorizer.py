@@ -6,6 +6,7 @@ them.
 
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from woodpecker.errors import WoodpeckerError
@@ -17,6 +18,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.catalog import NodeCatalog
+from woodpecker.streaming.node.ownership import Recording, claim, owner_in
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.base import declaration_of, members_only
 
@@ -84,13 +86,31 @@ class ChannelAuthorizer:
         refusal, channel = self.problem(Action.READ, fold, vcid), fold.vchannels.get(vcid)
         if refusal is not None or channel is None:
             return refusal
-        refusal = self._authorizer.refusal(action, name, self.principal, channel.name)
+        decide = partial(
+            self._authorizer.owner_refusal, action, name, self.principal, owner_in(fold, vcid, name)
+        )
+        refusal = decide((channel.name,))
         # Whoever manages a channel also manages the subscriptions in its partitions.
         if refusal is not None and (topic := self._authorizer.topics.get(vcid)):
-            refusal = self._authorizer.refusal(action, name, self.principal, topic)
+            refusal = decide((topic,))
         if refusal is not None:
             self._authorizer.note(action, name, principal=self.principal, refused=refusal.message)
         return refusal
+
+    @property
+    def as_owner(self) -> str:
+        """The owner of what the principal creates, or "" if the service has no users."""
+        return self._authorizer.permissions(self.principal).caller
+
+    def use_subscription(self, leader: Recording, vcid: int, name: str) -> None:
+        """Check that the principal may use a queue or subscription, and claim it [C1500].
+
+        Raises: Refused.
+        """
+        fold = leader.sequencer.fold
+        if refusal := self.subscription_problem(Action.USE_SUBSCRIPTION, fold, vcid, name):
+            raise Refused(refusal)
+        claim(leader, vcid, name, self.as_owner)
 
     def sees_subscription(self, fold: Fold, vcid: int, name: str) -> bool:
         """Return whether a listing may show a subscription to the principal."""

@@ -10,6 +10,7 @@ from typing import Protocol
 
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.batch_meta import Records
+from woodpecker.streaming.core.features import OWNERS
 from woodpecker.streaming.core.groups.members import ConsumerGroup
 from woodpecker.streaming.core.groups.records import Committed, Group, changes, idle
 from woodpecker.streaming.core.groups.share import ShareGroup
@@ -23,6 +24,7 @@ from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified, needs_check, number_of_write
 from woodpecker.streaming.core.write.admission import Refuse, trim_refusal
 from woodpecker.streaming.core.write.kafka_admission import Again, may_overtake, validate_records
+from woodpecker.streaming.node.ownership import owner_in
 from woodpecker.streaming.node.quotas import Accounts, Quotas
 from woodpecker.streaming.node.sequencer import Sequencer
 
@@ -179,6 +181,26 @@ class SequencedState:
     def share_groups(self) -> Mapping[str, ShareGroup]:
         """The share groups."""
         return self._fold.share_groups
+
+    @property
+    def group_owners(self) -> Mapping[str, str]:
+        """The owners of consumer groups and share groups. A row may precede its group."""
+        return self._fold.group_owners
+
+    @property
+    def keeps_owners(self) -> bool:
+        """Whether the log has the feature level at which owners are recorded."""
+        return self._fold.features >= OWNERS
+
+    def owner_of(self, vcid: int, name: str) -> str | None:
+        """Return the owner of a subscription or queue, "" if it has none, or None if it is missing."""
+        return owner_in(self._fold, vcid, name)
+
+    def has_group(self, name: str) -> bool:
+        """Return whether a consumer group or a share group has left anything in the log."""
+        fold = self._fold
+        is_shared = name in fold.share_groups and fold.share_groups[name].is_created
+        return name in fold.groups or is_shared or name in fold.pending_offsets
 
     def offsets_to_write(
         self, group: str, offsets: Mapping[int, Committed]

@@ -5,6 +5,7 @@ from woodpecker.streaming.core.groups import share
 from woodpecker.streaming.core.groups.records import Committed, Group, size_of_offset
 from woodpecker.streaming.core.txn.records import in_parts
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.ownership import set_group_owner
 from woodpecker.streaming.node.queues.starting import invalid
 from woodpecker.streaming.requests import Done
 from woodpecker.streaming.requests.backup import RestoreGroup, RestoreShareGroup
@@ -29,6 +30,7 @@ async def restore_group(leader: PchannelLeader, request: RestoreGroup) -> Done:
     ]
     parts = in_parts(offsets, size_of_offset)
     leader.write_records(Commit(group=name, offsets=part) for part in parts)
+    _restore_owner(leader, request)
     await leader.settled()
     return Done()
 
@@ -56,5 +58,11 @@ async def restore_share_group(leader: PchannelLeader, request: RestoreShareGroup
         )
         records.append(share.SetSharedTopic(group=name, name=request.topic, topic=topic))
     leader.write_records(records)
+    _restore_owner(leader, request)
     await leader.settled()
     return Done()
+
+
+def _restore_owner(leader: PchannelLeader, request: RestoreGroup | RestoreShareGroup) -> None:
+    if request.group not in leader.sequencer.fold.group_owners:
+        set_group_owner(leader, request.group, request.owner)

@@ -87,11 +87,15 @@ async def configure_share_group(
             raise invalid(text)
         leader.write_record(SetShareSettings(group=request.group, changes=changes))
     group = leader.sequencer.fold.share_groups.get(request.group, ShareGroup())
+    exists = leader.sequenced.has_group(request.group)
+    owner = leader.sequenced.group_owners.get(request.group, "") if exists else ""
     await leader.settled()
     await leader.prove()
     return ShareGroupSettings(
         settings=tuple(group.settings.items()),
         vcids=[topic.vcid for topic in group.topics.values()],
+        exists=exists,
+        owner=owner,
     )
 
 

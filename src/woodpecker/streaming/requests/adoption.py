@@ -17,7 +17,7 @@ class AdoptionStep:
     needs_fence: bool = False
 
 
-@declare(Service.COORDINATOR, needs=Action.MANAGE_REPLICAS, channel="replica.channel")
+@declare(Service.COORDINATOR, needs=Action.TRIM, channel="replica.channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdoptSnapshots(Request[AdoptionStep]):
     """Says that a log has a list of 0.6.0 for a replica. It needs ``manage`` only with ``has_heads``.

@@ -53,6 +53,7 @@ class RestoreGroup(Request[Done]):
     vcids: Sequence[int] = ()
     offsets: Sequence[int] = ()
     metadata: Sequence[str] = ()
+    owner: str = ""  # used only if the group has none
 
 
 @declare(Service.MANAGER, needs=Callers.MEMBERS)
@@ -72,6 +73,7 @@ class RestoreShareGroup(Request[Done]):
     partitions: int = 0
     applied: tuple[tuple[str, str], ...] = ()
     settings: tuple[tuple[str, str], ...] = ()
+    owner: str = ""  # used only if the group has none
 
 
 @declare(Service.COORDINATOR, needs=Callers.MEMBERS, audit="restore channel")

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.ownership import Standing
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.health import BrokenLink
@@ -80,6 +81,7 @@ class ScopeSubscription(Request["Channel"]):
     It is refused with LATER while subscriptions are being copied to new partitions. Partitions
     beyond those in the reply will therefore inherit what the caller did before it asked [C152].
     With ``completes``, added partitions first get any subscription of the channel that they lack.
+    The member that has authenticated a user fills in their ``standing``.
     """
 
     name: str
@@ -87,6 +89,7 @@ class ScopeSubscription(Request["Channel"]):
     subscription: str
     is_single: bool = False
     completes: bool = False
+    standing: Standing | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,10 +8,17 @@ from woodpecker.streaming.requests.base import Callers, Done, Request, Service, 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShareGroupSettings:
-    """The settings that a group was given, and the vcid of partition 0 of each of its topics."""
+    """The settings that a group was given, and the vcid of partition 0 of each of its topics.
+
+    Attributes:
+        exists: whether a group of any kind has this name.
+        owner: that of the group, or "".
+    """
 
     settings: tuple[tuple[str, str], ...] = ()
     vcids: Sequence[int] = ()
+    exists: bool = False
+    owner: str = ""
 
 
 @declare(Service.MANAGER, needs=Callers.MEMBERS)

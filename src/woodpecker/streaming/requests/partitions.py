@@ -107,6 +107,7 @@ class OpenCursor(Request["CursorState"]):
 
     ``attach`` False: only look (NOT_FOUND if it is not there). ``nonce``: of this attach, for repeats.
     With ``create`` and without ``attach``, a missing subscription is created without a holder.
+    With ``is_inherited``, which counts only from a member, it gets ``owner`` and not the caller.
     """
 
     pchannel: str
@@ -118,6 +119,8 @@ class OpenCursor(Request["CursorState"]):
     holder: str = ""
     nonce: str = ""
     where: Where = ANYTHING
+    is_inherited: bool = False
+    owner: str = ""
 
 
 @declare(
@@ -151,6 +154,7 @@ class CursorState:
     done: Position
     ranges: tuple[tuple[Position, Position], ...] = ()
     where: Where = ANYTHING
+    owner: str = ""
 
 
 @declare(Service.HANDLER, needs=Action.READ)

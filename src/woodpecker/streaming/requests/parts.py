@@ -20,7 +20,7 @@ class PartStored:
 @declare(Service.HANDLER, needs=Action.MANAGE_REPLICAS, channel="replica.channel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PutPart(Request[PartStored]):
-    """Stores an object of at most 4 MiB. It needs ``manage``. Refused: CONDITION if its save has ended.
+    """Stores an object of at most 4 MiB. It needs ``save``. Refused: CONDITION if its save has ended.
 
     Attributes:
         prefix: that of the folder in ``SaveBegun``.

@@ -46,6 +46,7 @@ class QueueReport:
     trouble: str = ""
     done: Position | None = None
     closed: Sequence[int] = ()
+    owner: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +92,7 @@ class CreateQueue(Request[QueueReport]):
     is_ordered: bool = False
     where: Where = ANYTHING
     holds: bool = False
+    owner: str = ""
 
 
 @declare(Service.HANDLER, needs=Callers.MEMBERS)

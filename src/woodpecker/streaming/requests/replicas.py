@@ -12,7 +12,7 @@ All may be repeated. Each open replica has a random ``session``, which owns its 
   state than LOADING, its lease of ``BeginLoad`` lasts ``LOAD_LEASE_MS`` if it stays connected.
 
 ``BeginLoad``, ``EndLoad``, ``ReportReplicas`` and ``DescribeReplicas`` need ``read``, and the others
-``manage``. Below feature level 11, all but the last two are refused with INVALID. They are refused
+``save``. Below feature level 11, all but the last two are refused with INVALID. They are refused
 with GONE if the channel was deleted.
 """
 
@@ -20,6 +20,7 @@ from collections.abc import Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.channel_snapshots import SnapshotPosition
+from woodpecker.streaming.core.access.ownership import Standing
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.replicas.garbage import FolderSweep
 from woodpecker.streaming.core.replicas.records import (
@@ -59,12 +60,14 @@ class ReplicaRef:
         channel, vcid: those of the first partition that it follows, such as ``rows`` or ``rows:3``.
             A ``vcid`` of 0 means whichever has the name now.
         is_whole: False if it follows only that partition.
+        standing: that of the caller, which the member that has authenticated them fills in.
     """
 
     channel: str
     name: str
     vcid: int = 0
     is_whole: bool = True
+    standing: Standing | None = None
 
 
 @declare(Service.COORDINATOR, needs=Action.MANAGE_REPLICAS, channel="replica.channel")

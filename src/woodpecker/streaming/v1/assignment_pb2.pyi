@@ -124,18 +124,20 @@ class LocateRequest(_message.Message):
     def __init__(self, names: _Optional[_Iterable[str]] = ..., cached: bool = ...) -> None: ...
 
 class ScopeSubscriptionRequest(_message.Message):
-    __slots__ = ("name", "vcid", "subscription", "is_single", "completes")
+    __slots__ = ("name", "vcid", "subscription", "is_single", "completes", "standing")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     SUBSCRIPTION_FIELD_NUMBER: _ClassVar[int]
     IS_SINGLE_FIELD_NUMBER: _ClassVar[int]
     COMPLETES_FIELD_NUMBER: _ClassVar[int]
+    STANDING_FIELD_NUMBER: _ClassVar[int]
     name: str
     vcid: int
     subscription: str
     is_single: bool
     completes: bool
-    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., subscription: _Optional[str] = ..., is_single: bool = ..., completes: bool = ...) -> None: ...
+    standing: _values_pb2.Standing
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., subscription: _Optional[str] = ..., is_single: bool = ..., completes: bool = ..., standing: _Optional[_Union[_values_pb2.Standing, _Mapping]] = ...) -> None: ...
 
 class AlignTicksRequest(_message.Message):
     __slots__ = ("name", "vcid")

@@ -628,7 +628,7 @@ class TransactionState(_message.Message):
     def __init__(self, state: _Optional[str] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class OpenCursorRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid", "cursor", "start", "attach", "holder", "nonce", "where", "create")
+    __slots__ = ("pchannel", "vcid", "cursor", "start", "attach", "holder", "nonce", "where", "create", "owner", "is_inherited")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
@@ -638,6 +638,8 @@ class OpenCursorRequest(_message.Message):
     NONCE_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
     CREATE_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    IS_INHERITED_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
     cursor: str
@@ -647,7 +649,9 @@ class OpenCursorRequest(_message.Message):
     nonce: str
     where: _values_pb2.Where
     create: bool
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., cursor: _Optional[str] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., attach: bool = ..., holder: _Optional[str] = ..., nonce: _Optional[str] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., create: bool = ...) -> None: ...
+    owner: str
+    is_inherited: bool
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., cursor: _Optional[str] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., attach: bool = ..., holder: _Optional[str] = ..., nonce: _Optional[str] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., create: bool = ..., owner: _Optional[str] = ..., is_inherited: bool = ...) -> None: ...
 
 class PositionRange(_message.Message):
     __slots__ = ("first", "last")
@@ -678,7 +682,7 @@ class CommitCursorRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., cursor: _Optional[str] = ..., generation: _Optional[int] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., ranges: _Optional[_Iterable[_Union[PositionRange, _Mapping]]] = ..., reset: bool = ..., can_wait: bool = ...) -> None: ...
 
 class CursorState(_message.Message):
-    __slots__ = ("cursor", "vcid", "generation", "holder", "done", "ranges", "where")
+    __slots__ = ("cursor", "vcid", "generation", "holder", "done", "ranges", "where", "owner")
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
@@ -686,6 +690,7 @@ class CursorState(_message.Message):
     DONE_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     cursor: str
     vcid: int
     generation: int
@@ -693,7 +698,8 @@ class CursorState(_message.Message):
     done: _values_pb2.Position
     ranges: _containers.RepeatedCompositeFieldContainer[PositionRange]
     where: _values_pb2.Where
-    def __init__(self, cursor: _Optional[str] = ..., vcid: _Optional[int] = ..., generation: _Optional[int] = ..., holder: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., ranges: _Optional[_Iterable[_Union[PositionRange, _Mapping]]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ...) -> None: ...
+    owner: str
+    def __init__(self, cursor: _Optional[str] = ..., vcid: _Optional[int] = ..., generation: _Optional[int] = ..., holder: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., ranges: _Optional[_Iterable[_Union[PositionRange, _Mapping]]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class ListCursorsRequest(_message.Message):
     __slots__ = ("pchannel", "vcid", "removal")

@@ -489,12 +489,16 @@ class ShareSetting(_message.Message):
     def __init__(self, name: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
 
 class ShareGroupSettings(_message.Message):
-    __slots__ = ("settings", "vcids")
+    __slots__ = ("settings", "vcids", "owner", "exists")
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
     VCIDS_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
     settings: _containers.RepeatedCompositeFieldContainer[ShareSetting]
     vcids: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, settings: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., vcids: _Optional[_Iterable[int]] = ...) -> None: ...
+    owner: str
+    exists: bool
+    def __init__(self, settings: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., vcids: _Optional[_Iterable[int]] = ..., owner: _Optional[str] = ..., exists: bool = ...) -> None: ...
 
 class ListEndsRequest(_message.Message):
     __slots__ = ("pchannel", "after")
@@ -599,21 +603,23 @@ class ConfirmedEnd(_message.Message):
     def __init__(self, seq: _Optional[int] = ...) -> None: ...
 
 class RestoreGroupRequest(_message.Message):
-    __slots__ = ("pchannel", "group", "vcids", "offsets", "metadata")
+    __slots__ = ("pchannel", "group", "vcids", "offsets", "metadata", "owner")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     VCIDS_FIELD_NUMBER: _ClassVar[int]
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
     METADATA_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     group: str
     vcids: _containers.RepeatedScalarFieldContainer[int]
     offsets: _containers.RepeatedScalarFieldContainer[int]
     metadata: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., offsets: _Optional[_Iterable[int]] = ..., metadata: _Optional[_Iterable[str]] = ...) -> None: ...
+    owner: str
+    def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., offsets: _Optional[_Iterable[int]] = ..., metadata: _Optional[_Iterable[str]] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class RestoreShareGroupRequest(_message.Message):
-    __slots__ = ("pchannel", "group", "topic", "first_vcid", "partitions", "applied", "settings")
+    __slots__ = ("pchannel", "group", "topic", "first_vcid", "partitions", "applied", "settings", "owner")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -621,6 +627,7 @@ class RestoreShareGroupRequest(_message.Message):
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     APPLIED_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     group: str
     topic: str
@@ -628,7 +635,8 @@ class RestoreShareGroupRequest(_message.Message):
     partitions: int
     applied: _containers.RepeatedCompositeFieldContainer[ShareSetting]
     settings: _containers.RepeatedCompositeFieldContainer[ShareSetting]
-    def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., topic: _Optional[str] = ..., first_vcid: _Optional[int] = ..., partitions: _Optional[int] = ..., applied: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., settings: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ...) -> None: ...
+    owner: str
+    def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., topic: _Optional[str] = ..., first_vcid: _Optional[int] = ..., partitions: _Optional[int] = ..., applied: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., settings: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class ListSlowestGroupsRequest(_message.Message):
     __slots__ = ("pchannel", "vcids")

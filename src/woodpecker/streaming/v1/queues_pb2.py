@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from woodpecker.streaming.v1 import values_pb2 as woodpecker_dot_streaming_dot_v1_dot_values__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$woodpecker/streaming/v1/queues.proto\x12\x17woodpecker.streaming.v1\x1a$woodpecker/streaming/v1/values.proto\"\xc2\x03\n\x0bQueueReport\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x61\x63k_wait_ms\x18\x02 \x01(\x03\x12\x16\n\x0emax_deliveries\x18\x03 \x01(\x03\x12\x14\n\x0c\x64\x65\x61\x64_letters\x18\x04 \x01(\t\x12\x12\n\nis_ordered\x18\x05 \x01(\x08\x12\x14\n\x0cis_committed\x18\x06 \x01(\x08\x12\r\n\x05holds\x18\x07 \x01(\x08\x12\r\n\x05\x66irst\x18\x08 \x01(\x03\x12\x0b\n\x03\x65nd\x18\t \x01(\x03\x12\x0f\n\x07waiting\x18\n \x01(\x03\x12\x0f\n\x07running\x18\x0b \x01(\x03\x12\x0f\n\x07\x64\x65layed\x18\x0c \x01(\x03\x12\x10\n\x08rejected\x18\r \x01(\x03\x12\x0c\n\x04\x64\x65\x61\x64\x18\x0e \x01(\x03\x12\x0f\n\x07workers\x18\x0f \x01(\x03\x12\x13\n\x0bis_at_limit\x18\x10 \x01(\x08\x12-\n\x05where\x18\x11 \x01(\x0b\x32\x1e.woodpecker.streaming.v1.Where\x12\x0f\n\x07trouble\x18\x12 \x01(\t\x12/\n\x04\x64one\x18\x13 \x01(\x0b\x32!.woodpecker.streaming.v1.Position\x12\x0e\n\x06\x63losed\x18\x14 \x03(\x03\x12\x13\n\x0b\x62usiest_key\x18\x1e \x01(\x0c\"D\n\x0cQueueReports\x12\x34\n\x06queues\x18\x01 \x03(\x0b\x32$.woodpecker.streaming.v1.QueueReport\"b\n\x11ListQueuesRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0e\n\x06locate\x18\x04 \x01(\x08\x12\x0f\n\x07\x64urable\x18\x05 \x01(\x08\"\xac\x02\n\x12\x43reateQueueRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x13\n\x0b\x61\x63k_wait_ms\x18\x04 \x01(\x03\x12\x16\n\x0emax_deliveries\x18\x05 \x01(\x03\x12\x14\n\x0cis_committed\x18\x06 \x01(\x08\x12-\n\x05start\x18\x07 \x01(\x0b\x32\x1e.woodpecker.streaming.v1.Start\x12\x0e\n\x06offset\x18\x08 \x01(\x03\x12\x14\n\x0c\x64\x65\x61\x64_letters\x18\t \x01(\t\x12\x12\n\nis_ordered\x18\n \x01(\x08\x12-\n\x05where\x18\x0b \x01(\x0b\x32\x1e.woodpecker.streaming.v1.Where\x12\r\n\x05holds\x18\x0c \x01(\x08\"\xc8\x01\n\x12\x43hangeQueueRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x18\n\x0b\x61\x63k_wait_ms\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\x1b\n\x0emax_deliveries\x18\x05 \x01(\x03H\x01\x88\x01\x01\x12\x19\n\x0cis_committed\x18\x06 \x01(\x08H\x02\x88\x01\x01\x42\x0e\n\x0c_ack_wait_msB\x11\n\x0f_max_deliveriesB\x0f\n\r_is_committed\"\x80\x01\n\x11ResetQueueRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12-\n\x05start\x18\x04 \x01(\x0b\x32\x1e.woodpecker.streaming.v1.Start\x12\x0e\n\x06offset\x18\x05 \x01(\x03\"B\n\x12RemoveQueueRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\"`\n\x12RedriveJobsRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0f\n\x07offsets\x18\x04 \x03(\x03\x12\x0b\n\x03ids\x18\x05 \x03(\t\"0\n\x0cJobsRedriven\x12\x0f\n\x07handled\x18\x01 \x01(\x03\x12\x0f\n\x07missing\x18\x02 \x01(\x03\x32\xd1\x04\n\x0cQueueService\x12_\n\nListQueues\x12*.woodpecker.streaming.v1.ListQueuesRequest\x1a%.woodpecker.streaming.v1.QueueReports\x12`\n\x0b\x43reateQueue\x12+.woodpecker.streaming.v1.CreateQueueRequest\x1a$.woodpecker.streaming.v1.QueueReport\x12`\n\x0b\x43hangeQueue\x12+.woodpecker.streaming.v1.ChangeQueueRequest\x1a$.woodpecker.streaming.v1.QueueReport\x12^\n\nResetQueue\x12*.woodpecker.streaming.v1.ResetQueueRequest\x1a$.woodpecker.streaming.v1.QueueReport\x12Y\n\x0bRemoveQueue\x12+.woodpecker.streaming.v1.RemoveQueueRequest\x1a\x1d.woodpecker.streaming.v1.Done\x12\x61\n\x0bRedriveJobs\x12+.woodpecker.streaming.v1.RedriveJobsRequest\x1a%.woodpecker.streaming.v1.JobsRedrivenb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$woodpecker/streaming/v1/queues.proto\x12\x17woodpecker.streaming.v1\x1a$woodpecker/streaming/v1/values.proto\"\xd1\x03\n\x0bQueueReport\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x61\x63k_wait_ms\x18\x02 \x01(\x03\x12\x16\n\x0emax_deliveries\x18\x03 \x01(\x03\x12\x14\n\x0c\x64\x65\x61\x64_letters\x18\x04 \x01(\t\x12\x12\n\nis_ordered\x18\x05 \x01(\x08\x12\x14\n\x0cis_committed\x18\x06 \x01(\x08\x12\r\n\x05holds\x18\x07 \x01(\x08\x12\r\n\x05\x66irst\x18\x08 \x01(\x03\x12\x0b\n\x03\x65nd\x18\t \x01(\x03\x12\x0f\n\x07waiting\x18\n \x01(\x03\x12\x0f\n\x07running\x18\x0b \x01(\x03\x12\x0f\n\x07\x64\x65layed\x18\x0c \x01(\x03\x12\x10\n\x08rejected\x18\r \x01(\x03\x12\x0c\n\x04\x64\x65\x61\x64\x18\x0e \x01(\x03\x12\x0f\n\x07workers\x18\x0f \x01(\x03\x12\x13\n\x0bis_at_limit\x18\x10 \x01(\x08\x12-\n\x05where\x18\x11 \x01(\x0b\x32\x1e.woodpecker.streaming.v1.Where\x12\x0f\n\x07trouble\x18\x12 \x01(\t\x12/\n\x04\x64one\x18\x13 \x01(\x0b\x32!.woodpecker.streaming.v1.Position\x12\x0e\n\x06\x63losed\x18\x14 \x03(\x03\x12\x13\n\x0b\x62usiest_key\x18\x1e \x01(\x0c\x12\r\n\x05owner\x18( \x01(\t\"D\n\x0cQueueReports\x12\x34\n\x06queues\x18\x01 \x03(\x0b\x32$.woodpecker.streaming.v1.QueueReport\"b\n\x11ListQueuesRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0e\n\x06locate\x18\x04 \x01(\x08\x12\x0f\n\x07\x64urable\x18\x05 \x01(\x08\"\xbb\x02\n\x12\x43reateQueueRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x13\n\x0b\x61\x63k_wait_ms\x18\x04 \x01(\x03\x12\x16\n\x0emax_deliveries\x18\x05 \x01(\x03\x12\x14\n\x0cis_committed\x18\x06 \x01(\x08\x12-\n\x05start\x18\x07 \x01(\x0b\x32\x1e.woodpecker.streaming.v1.Start\x12\x0e\n\x06offset\x18\x08 \x01(\x03\x12\x14\n\x0c\x64\x65\x61\x64_letters\x18\t \x01(\t\x12\x12\n\nis_ordered\x18\n \x01(\x08\x12-\n\x05where\x18\x0b \x01(\x0b\x32\x1e.woodpecker.streaming.v1.Where\x12\r\n\x05holds\x18\x0c \x01(\x08\x12\r\n\x05owner\x18( \x01(\t\"\xc8\x01\n\x12\x43hangeQueueRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x18\n\x0b\x61\x63k_wait_ms\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\x1b\n\x0emax_deliveries\x18\x05 \x01(\x03H\x01\x88\x01\x01\x12\x19\n\x0cis_committed\x18\x06 \x01(\x08H\x02\x88\x01\x01\x42\x0e\n\x0c_ack_wait_msB\x11\n\x0f_max_deliveriesB\x0f\n\r_is_committed\"\x80\x01\n\x11ResetQueueRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12-\n\x05start\x18\x04 \x01(\x0b\x32\x1e.woodpecker.streaming.v1.Start\x12\x0e\n\x06offset\x18\x05 \x01(\x03\"B\n\x12RemoveQueueRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\"`\n\x12RedriveJobsRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0f\n\x07offsets\x18\x04 \x03(\x03\x12\x0b\n\x03ids\x18\x05 \x03(\t\"0\n\x0cJobsRedriven\x12\x0f\n\x07handled\x18\x01 \x01(\x03\x12\x0f\n\x07missing\x18\x02 \x01(\x03\x32\xd1\x04\n\x0cQueueService\x12_\n\nListQueues\x12*.woodpecker.streaming.v1.ListQueuesRequest\x1a%.woodpecker.streaming.v1.QueueReports\x12`\n\x0b\x43reateQueue\x12+.woodpecker.streaming.v1.CreateQueueRequest\x1a$.woodpecker.streaming.v1.QueueReport\x12`\n\x0b\x43hangeQueue\x12+.woodpecker.streaming.v1.ChangeQueueRequest\x1a$.woodpecker.streaming.v1.QueueReport\x12^\n\nResetQueue\x12*.woodpecker.streaming.v1.ResetQueueRequest\x1a$.woodpecker.streaming.v1.QueueReport\x12Y\n\x0bRemoveQueue\x12+.woodpecker.streaming.v1.RemoveQueueRequest\x1a\x1d.woodpecker.streaming.v1.Done\x12\x61\n\x0bRedriveJobs\x12+.woodpecker.streaming.v1.RedriveJobsRequest\x1a%.woodpecker.streaming.v1.JobsRedrivenb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,23 +33,23 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'woodpecker.streaming.v1.que
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_QUEUEREPORT']._serialized_start=104
-  _globals['_QUEUEREPORT']._serialized_end=554
-  _globals['_QUEUEREPORTS']._serialized_start=556
-  _globals['_QUEUEREPORTS']._serialized_end=624
-  _globals['_LISTQUEUESREQUEST']._serialized_start=626
-  _globals['_LISTQUEUESREQUEST']._serialized_end=724
-  _globals['_CREATEQUEUEREQUEST']._serialized_start=727
-  _globals['_CREATEQUEUEREQUEST']._serialized_end=1027
-  _globals['_CHANGEQUEUEREQUEST']._serialized_start=1030
-  _globals['_CHANGEQUEUEREQUEST']._serialized_end=1230
-  _globals['_RESETQUEUEREQUEST']._serialized_start=1233
-  _globals['_RESETQUEUEREQUEST']._serialized_end=1361
-  _globals['_REMOVEQUEUEREQUEST']._serialized_start=1363
-  _globals['_REMOVEQUEUEREQUEST']._serialized_end=1429
-  _globals['_REDRIVEJOBSREQUEST']._serialized_start=1431
-  _globals['_REDRIVEJOBSREQUEST']._serialized_end=1527
-  _globals['_JOBSREDRIVEN']._serialized_start=1529
-  _globals['_JOBSREDRIVEN']._serialized_end=1577
-  _globals['_QUEUESERVICE']._serialized_start=1580
-  _globals['_QUEUESERVICE']._serialized_end=2173
+  _globals['_QUEUEREPORT']._serialized_end=569
+  _globals['_QUEUEREPORTS']._serialized_start=571
+  _globals['_QUEUEREPORTS']._serialized_end=639
+  _globals['_LISTQUEUESREQUEST']._serialized_start=641
+  _globals['_LISTQUEUESREQUEST']._serialized_end=739
+  _globals['_CREATEQUEUEREQUEST']._serialized_start=742
+  _globals['_CREATEQUEUEREQUEST']._serialized_end=1057
+  _globals['_CHANGEQUEUEREQUEST']._serialized_start=1060
+  _globals['_CHANGEQUEUEREQUEST']._serialized_end=1260
+  _globals['_RESETQUEUEREQUEST']._serialized_start=1263
+  _globals['_RESETQUEUEREQUEST']._serialized_end=1391
+  _globals['_REMOVEQUEUEREQUEST']._serialized_start=1393
+  _globals['_REMOVEQUEUEREQUEST']._serialized_end=1459
+  _globals['_REDRIVEJOBSREQUEST']._serialized_start=1461
+  _globals['_REDRIVEJOBSREQUEST']._serialized_end=1557
+  _globals['_JOBSREDRIVEN']._serialized_start=1559
+  _globals['_JOBSREDRIVEN']._serialized_end=1607
+  _globals['_QUEUESERVICE']._serialized_start=1610
+  _globals['_QUEUESERVICE']._serialized_end=2203
 # @@protoc_insertion_point(module_scope)

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class QueueReport(_message.Message):
-    __slots__ = ("name", "ack_wait_ms", "max_deliveries", "dead_letters", "is_ordered", "is_committed", "holds", "first", "end", "waiting", "running", "delayed", "rejected", "dead", "workers", "is_at_limit", "where", "trouble", "done", "closed", "busiest_key")
+    __slots__ = ("name", "ack_wait_ms", "max_deliveries", "dead_letters", "is_ordered", "is_committed", "holds", "first", "end", "waiting", "running", "delayed", "rejected", "dead", "workers", "is_at_limit", "where", "trouble", "done", "closed", "busiest_key", "owner")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ACK_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
@@ -29,6 +29,7 @@ class QueueReport(_message.Message):
     DONE_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
     BUSIEST_KEY_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     name: str
     ack_wait_ms: int
     max_deliveries: int
@@ -50,7 +51,8 @@ class QueueReport(_message.Message):
     done: _values_pb2.Position
     closed: _containers.RepeatedScalarFieldContainer[int]
     busiest_key: bytes
-    def __init__(self, name: _Optional[str] = ..., ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., dead_letters: _Optional[str] = ..., is_ordered: bool = ..., is_committed: bool = ..., holds: bool = ..., first: _Optional[int] = ..., end: _Optional[int] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., rejected: _Optional[int] = ..., dead: _Optional[int] = ..., workers: _Optional[int] = ..., is_at_limit: bool = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., trouble: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., closed: _Optional[_Iterable[int]] = ..., busiest_key: _Optional[bytes] = ...) -> None: ...
+    owner: str
+    def __init__(self, name: _Optional[str] = ..., ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., dead_letters: _Optional[str] = ..., is_ordered: bool = ..., is_committed: bool = ..., holds: bool = ..., first: _Optional[int] = ..., end: _Optional[int] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., rejected: _Optional[int] = ..., dead: _Optional[int] = ..., workers: _Optional[int] = ..., is_at_limit: bool = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., trouble: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., closed: _Optional[_Iterable[int]] = ..., busiest_key: _Optional[bytes] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class QueueReports(_message.Message):
     __slots__ = ("queues",)
@@ -73,7 +75,7 @@ class ListQueuesRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., locate: bool = ..., durable: bool = ...) -> None: ...
 
 class CreateQueueRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid", "name", "ack_wait_ms", "max_deliveries", "is_committed", "start", "offset", "dead_letters", "is_ordered", "where", "holds")
+    __slots__ = ("pchannel", "vcid", "name", "ack_wait_ms", "max_deliveries", "is_committed", "start", "offset", "dead_letters", "is_ordered", "where", "holds", "owner")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -86,6 +88,7 @@ class CreateQueueRequest(_message.Message):
     IS_ORDERED_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
     HOLDS_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
     name: str
@@ -98,7 +101,8 @@ class CreateQueueRequest(_message.Message):
     is_ordered: bool
     where: _values_pb2.Where
     holds: bool
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., is_committed: bool = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., offset: _Optional[int] = ..., dead_letters: _Optional[str] = ..., is_ordered: bool = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., holds: bool = ...) -> None: ...
+    owner: str
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., is_committed: bool = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., offset: _Optional[int] = ..., dead_letters: _Optional[str] = ..., is_ordered: bool = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., holds: bool = ..., owner: _Optional[str] = ...) -> None: ...
 
 class ChangeQueueRequest(_message.Message):
     __slots__ = ("pchannel", "vcid", "name", "ack_wait_ms", "max_deliveries", "is_committed")

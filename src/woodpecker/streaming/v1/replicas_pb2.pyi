@@ -119,16 +119,18 @@ class FolderSweep(_message.Message):
     def __init__(self, folder: _Optional[_Union[SnapshotFolder, _Mapping]] = ..., below: _Optional[int] = ..., needed: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReplicaRef(_message.Message):
-    __slots__ = ("channel", "name", "vcid", "is_whole")
+    __slots__ = ("channel", "name", "vcid", "is_whole", "standing")
     CHANNEL_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     IS_WHOLE_FIELD_NUMBER: _ClassVar[int]
+    STANDING_FIELD_NUMBER: _ClassVar[int]
     channel: str
     name: str
     vcid: int
     is_whole: bool
-    def __init__(self, channel: _Optional[str] = ..., name: _Optional[str] = ..., vcid: _Optional[int] = ..., is_whole: bool = ...) -> None: ...
+    standing: _values_pb2.Standing
+    def __init__(self, channel: _Optional[str] = ..., name: _Optional[str] = ..., vcid: _Optional[int] = ..., is_whole: bool = ..., standing: _Optional[_Union[_values_pb2.Standing, _Mapping]] = ...) -> None: ...
 
 class RegisterReplicaRequest(_message.Message):
     __slots__ = ("replica", "keep")

@@ -224,3 +224,17 @@ class ReplicaHold(_message.Message):
     is_whole: bool
     position: Position
     def __init__(self, replica: _Optional[str] = ..., is_whole: bool = ..., position: _Optional[_Union[Position, _Mapping]] = ...) -> None: ...
+
+class Standing(_message.Message):
+    __slots__ = ("caller", "manages", "is_granted", "may_create", "may_take")
+    CALLER_FIELD_NUMBER: _ClassVar[int]
+    MANAGES_FIELD_NUMBER: _ClassVar[int]
+    IS_GRANTED_FIELD_NUMBER: _ClassVar[int]
+    MAY_CREATE_FIELD_NUMBER: _ClassVar[int]
+    MAY_TAKE_FIELD_NUMBER: _ClassVar[int]
+    caller: str
+    manages: bool
+    is_granted: bool
+    may_create: bool
+    may_take: bool
+    def __init__(self, caller: _Optional[str] = ..., manages: bool = ..., is_granted: bool = ..., may_create: bool = ..., may_take: bool = ...) -> None: ...

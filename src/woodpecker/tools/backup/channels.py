@@ -426,6 +426,7 @@ class ChannelRestore:
                         for vcid, offset in offsets.items()
                     ],
                     metadata=[offset.metadata for offset in offsets.values()],
+                    owner=home.group_owners.get(name, ""),
                 )
                 for name, offsets in rules.offsets_of_groups(
                     home, new, decided, is_mirror=bool(fold.mirrors)
@@ -440,6 +441,7 @@ class ChannelRestore:
                     partitions=known.partitions,
                     applied=tuple(known.applied.items()),
                     settings=tuple(group.settings.items()),
+                    owner=home.group_owners.get(name, ""),
                 )
                 for name, group in home.share_groups.items()
                 if (known := group.topics.get(old.name)) and known.vcid == old.vcid

@@ -214,14 +214,14 @@ async def test_bad_times_are_refused():
 
 
 @on_virtual_time
-async def test_loading_needs_the_permission_to_read_and_saving_that_to_manage(monkeypatch):
+async def test_loading_needs_the_permission_to_read_and_saving_that_to_save(monkeypatch):
     monkeypatch.setattr(test_colon_names, "grants", lambda names: [make_grant("read", names)])
     async with test_colon_names.service("db") as (ann, admin, _):
         channel = await ann.open_channel("db")
         await admin.broadcast(["db"], b"X", barrier=True)
         async with Rows().of(await admin.open_channel("db")) as replica:
             await replica.snapshot()
-        with pytest.raises(wp.InvalidRequest, match="grant ann manage db"):
+        with pytest.raises(wp.InvalidRequest, match="grant ann save db"):
             await Rows().of(channel, name="other")
         assert [one.name for one in await channel.replicas()] == ["state"]
         async with (state := Rows()).of(channel, save=None):

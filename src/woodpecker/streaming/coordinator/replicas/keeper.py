@@ -12,10 +12,12 @@ from typing import NamedTuple
 from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.log.rules.channel_snapshots import covers
 from woodpecker.log.rules.staleness import StaleMetadata
+from woodpecker.streaming.auth.denials import check_owner
 from woodpecker.streaming.coordinator.replicas import releasing
 from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLog, SeenRecord
 from woodpecker.streaming.coordinator.replicas.partitions import FollowedPartitions
 from woodpecker.streaming.coordinator.replicas.releasing import Postponed, own_folder, read_heads
+from woodpecker.streaming.core.access.ownership import Standing
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.replicas import adoption, copies, names, rules
 from woodpecker.streaming.core.replicas.nodes import Nodes
@@ -133,15 +135,30 @@ class Keeper:
         now = self.record
         return now if now is not None and now.id == record.id else rules.deleting(record)
 
-    async def _registered(self, keep: KeepOptions) -> ReplicaRecord:
-        """Return the record, once it exists and has its holds."""
+    def check_owner(self, standing: Standing | None) -> None:
+        """Refuse a caller who may not change this replica [C1010]."""
+        owner = None if self.record is None else self.record.owner
+        check_owner(standing, f"change {self}", self.name, owner)
+
+    async def _registered(self, keep: KeepOptions, standing: Standing | None) -> ReplicaRecord:
+        """Return the record, once it exists and has its holds, and its owner if it is given one."""
         record = self.record if self._has_holds else await self._read()
+        self.check_owner(standing)
+        owner = standing.caller if standing else ""
+        # Otherwise `save` would be enough to remove all messages of the channel.
+        if keep.trims and standing and not standing.manages and not (record and record.keep.trims):
+            text = f"{self} does not trim yet: the first node with trim=True needs manage on its channel"
+            raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
         if keep.trims and not (self._has_holds and record and record.keep.trims):
             await self.partitions.check_trim()
         if record is None:
             partition, first = self.partitions.partition, rules.keep_after(KeepPolicy(), keep)
             new = ReplicaRecord(
-                name=self.name, partition=partition, id=self._runtime.token(), keep=first
+                name=self.name,
+                partition=partition,
+                id=self._runtime.token(),
+                keep=first,
+                owner=owner,
             )
             self._has_holds = False
             self.note(await self.log.change(self.name, partition, lambda x: x or new, self._seen))
@@ -151,12 +168,15 @@ class Keeper:
             self._has_holds = False
             text = f"{self} is still being deleted, which waits for any running backup"
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=1_000))
+        self.check_owner(standing)
+        if owner and not self.record.owner:
+            return await self._change(self.record, lambda x: replace(x, owner=x.owner or owner))
         return self.record
 
-    async def register(self, keep: KeepOptions) -> None:
+    async def register(self, keep: KeepOptions, standing: Standing | None = None) -> None:
         """Create the record and the holds, unless they exist, and keep at least that much."""
         async with self._turn:
-            record = await self._registered(keep)
+            record = await self._registered(keep, standing)
             if rules.joined(record, keep) != record:
                 await self._change(record, partial(rules.joined, given=keep))
                 self._release_soon()
@@ -279,9 +299,9 @@ class Keeper:
             over_quota: the refusal for a snapshot that replaces none.
         """
         async with self._turn:
-            await self._registered(request.keep)
+            await self._registered(request.keep, request.replica.standing)
             while (reply := await self._try_begin(request, store, over_quota)) is None:
-                await self._registered(request.keep)
+                await self._registered(request.keep, request.replica.standing)
         if reply.outcome == requests.NEWER and request.applied:
             await self._release_briefly()
         return reply

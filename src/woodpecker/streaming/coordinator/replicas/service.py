@@ -6,6 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -25,12 +26,14 @@ from woodpecker.streaming.coordinator.replicas.releasing import Postponed
 from woodpecker.streaming.core.access.grants import Rules, quotas_of
 from woodpecker.streaming.core.access.quotas import SETTLED_MS, QuotaUsage, kept_problem
 from woodpecker.streaming.core.cluster.quota_totals import QuotaTotals
+from woodpecker.streaming.core.features import OWNERS
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_number
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.replicas import limits, rules
 from woodpecker.streaming.core.replicas.nodes import Nodes, size_of
 from woodpecker.streaming.core.replicas.records import WHOLE, KeepOptions, KeepPolicy
 from woodpecker.streaming.frames import PchannelStatus
+from woodpecker.streaming.metadata.features import read_level
 from woodpecker.streaming.requests import Done, Request
 from woodpecker.streaming.requests import replicas as requests
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
@@ -90,6 +93,7 @@ class Replicas:
         self._statuses = statuses
         self._connections = connections
         self._snapshot_bytes = Counter[str]()  # by the names of a quota
+        self._level = 0  # the store's feature level as it was last read
         self.adopting = Adopting(context.runtime, self, self._logs, catalog, owners)
         self._channels: dict[int, _Channel] = {}
         self._nodes: dict[int, dict[Key, Nodes]] = {}  # by vcid
@@ -146,7 +150,21 @@ class Replicas:
                 f"channel {topic.name!r} has {MOST_REPLICAS:,} replicas: delete those that are no "
                 "longer used with `woodpecker replica delete`"
             )
-        return self._keeper_in(channel, key)
+        keeper = self._keeper_in(channel, key)
+        keeper.check_owner(ref.standing)
+        return keeper
+
+    async def _at_level(self, ref: ReplicaRef) -> ReplicaRef:
+        """Leave out the caller below the level at which a record may have an owner."""
+        if ref.standing is None:
+            return ref
+        if self._level < OWNERS:
+            self._level = await read_level(self._context.records)
+        return (
+            ref
+            if self._level >= OWNERS
+            else replace(ref, standing=replace(ref.standing, caller=""))
+        )
 
     def followed(self, ref: ReplicaRef) -> FollowedPartitions:
         """Return the partitions that a replica follows. Raises: Refused."""
@@ -201,7 +219,7 @@ class Replicas:
         await self.adopting.before_use(request.replica)
         keeper = await self.keeper(request.replica, creates=True)
         assert keeper is not None
-        await keeper.register(request.keep)
+        await keeper.register(request.keep, (await self._at_level(request.replica)).standing)
         return Done()
 
     async def _begin_load(self, request: requests.BeginLoad) -> requests.LoadBegun:
@@ -231,6 +249,7 @@ class Replicas:
         keeper = await self.keeper(request.replica, creates=True)
         assert keeper is not None
         over_quota = None if store else self._refusal_of_save(keeper, request.keep)
+        request = replace(request, replica=await self._at_level(request.replica))
         return await keeper.begin_save(request, store, over_quota)
 
     async def _finish_save(self, request: requests.FinishSave) -> requests.SaveEnded:
@@ -342,6 +361,7 @@ class Replicas:
         keeper = await self.keeper(ref)
         if keeper is not None:
             await keeper.refresh()
+            keeper.check_owner(ref.standing)
         if keeper is None or (record := keeper.record) is None:
             text = (
                 f"channel {ref.channel!r} has no replica {ref.name!r} with snapshots or a hold: "

@@ -6,17 +6,17 @@
    generated with the service and kept in its store, so that its processes can authenticate each
    other. Operators may add others.
 3. A **user** may do what their grants allow: ``read``, ``write`` or ``manage`` the channels whose
-   names match, or ``operate`` the service, which covers its members, assignments and own logs. No
-   permission implies another. A caller with a token also has the grants of the groups that it
-   names, and then needs no stored user.
+   names match, ``save`` their replicas, or ``operate`` the service, which covers its members,
+   assignments and own logs. Only ``manage`` implies another permission, which is ``save``. A caller
+   with a token also has the grants of the groups that it names, and then needs no stored user.
 4. A user with any permission on a name may know that the channel exists. To all others it appears
    not to exist.
 5. Everyone else may do nothing.
-6. If a read grant other than ``*`` matches the name of a Kafka consumer group, the group belongs to
-   the users who may read channels of that name. Otherwise all users may use it, because programs
-   have groups with arbitrary names from before there were grants.
-7. Such a grant reserves the name of a subscription or queue too. Resetting, altering or deleting
-   one needs such a grant, or ``manage`` on its channel [C1010].
+6. A grant to ``use`` is about the names of subscriptions, queues, groups and replicas, and not about
+   channels. It lets a user change those whoever owns them (``ownership.py``). Unless it is on ``*``,
+   it also keeps users without such a grant from creating one.
+7. A grant to ``read`` from before feature level 12 does the same, unless it is on ``*``. It also
+   *reserves* the names that it matches, which hides those groups from other users.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -43,7 +43,12 @@ class Right(StrEnum):
     READ = "read"
     WRITE = "write"
     MANAGE = "manage"
+    SAVE = "save"
+    USE = "use"
     OPERATE = "operate"
+
+
+OF_CHANNELS = frozenset((Right.READ, Right.WRITE, Right.MANAGE, Right.SAVE))
 
 
 class LoginHold(StrEnum):
@@ -117,7 +122,9 @@ class Password:
 class User:
     """A person or a program that can log in.
 
-    ``certificate`` is the common name of the client certificate that identifies the user.
+    Attributes:
+        certificate: the common name of the client certificate that identifies the user.
+        created_us: tells the user from an earlier one of that name. It is 0 below feature level 12.
     """
 
     name: str
@@ -127,6 +134,7 @@ class User:
     certificate: str = ""
     grants: tuple[Grant, ...] = ()
     passwords: tuple[Password, ...] = ()
+    created_us: int = 0
 
     def password(self, mechanism: str) -> Password | None:
         """Return the user's password for a mechanism of SCRAM, if they have one."""
@@ -173,6 +181,9 @@ class Rules:
             first user is created or a group gets a rule, or by an operator.
         groups: the grants of the groups that tokens name.
         hold: set together with ``demands_secret`` by a recovery, until an operator has acted [C601].
+        reserving: the patterns of the grants to read that reserve names, by their user or by
+            ``GROUP_MARK`` and their group. It is None until the first change at feature level 12,
+            and all such grants then do.
     """
 
     users: Mapping[str, User] = field(default_factory=dict)
@@ -182,6 +193,7 @@ class Rules:
     acls: tuple[Acl, ...] = ()
     groups: Mapping[str, tuple[Grant, ...]] = field(default_factory=dict)
     hold: LoginHold | None = None
+    reserving: Mapping[str, tuple[str, ...]] | None = None
 
     @property
     def has_acls_or_passwords(self) -> bool:
@@ -246,8 +258,8 @@ def may(rules: Rules, who: Who, right: Right, name: str = "", topic: str = "") -
     if right is Right.OPERATE:
         has = any(grant.right is Right.OPERATE for grant in grants)
         return AccessVerdict.YES if has else AccessVerdict.NO
-    fitting = [g.right for g in grants if g.right is not Right.OPERATE and g.covers(name, topic)]
-    if right in fitting:
+    fitting = [g.right for g in grants if g.right in OF_CHANNELS and g.covers(name, topic)]
+    if right in fitting or (right is Right.SAVE and Right.MANAGE in fitting):
         return AccessVerdict.YES
     return AccessVerdict.NO if fitting else AccessVerdict.UNSEEN
 
@@ -267,26 +279,68 @@ def depends_on_topic(rules: Rules, who: Who, name: str) -> bool:
 
 
 def may_use_group(rules: Rules, who: Who, group: str) -> bool:
-    """Return whether ``who`` may join, see and change a Kafka consumer group.
+    """Return whether no reservation hides the name of a group or subscription from ``who``.
 
-    A grant on ``*`` does not reserve any group for its holder.
+    To change one, they must also pass the rule of ``ownership.py``.
     """
-    if who.is_member or rules.is_open:
+    if who.is_member or rules.is_open or is_granted(rules, who, group):
         return True
-    if any(g.right is Right.READ and g.fits(group) for g in grants_of(rules, who)):
+    if Grant(right=Right.READ) in grants_of(rules, who):
         return True
-    is_claimed = any(
-        reserves(grants, group)
-        for grants in (*(user.grants for user in rules.users.values()), *rules.groups.values())
+    is_reserved = any(
+        grant.fits(group)
+        for holder, grants in grants_by_holder(rules).items()
+        for grant in reserving(rules, holder, grants)
     )
-    return is_known(rules, who) and not is_claimed
+    return is_known(rules, who) and not is_reserved
 
 
-def reserves(grants: Iterable[Grant], name: str) -> bool:
-    """Return whether one of these grants reserves the name of a group, subscription or queue."""
+def is_granted(rules: Rules, who: Who, name: str, *, by_reading: bool = True) -> bool:
+    """Return whether a grant of ``who`` names a subscription, queue, group or replica.
+
+    Args:
+        by_reading: whether a reservation counts. None has ever covered a replica.
+    """
+    if any(grant.right is Right.USE and grant.fits(name) for grant in grants_of(rules, who)):
+        return True
+    held = {GROUP_MARK + group: rules.groups.get(group, ()) for group in who.groups}
+    if (user := rules.users.get(who.user)) is not None:
+        held[user.name] = user.grants
+    return by_reading and any(
+        grant.fits(name)
+        for holder, grants in held.items()
+        for grant in reserving(rules, holder, grants)
+    )
+
+
+def is_granted_to_anyone(rules: Rules, name: str) -> bool:
+    """Return whether a grant to use, other than on ``*``, matches a name."""
     return any(
-        grant.right is Right.READ and grant.names != "*" and grant.fits(name) for grant in grants
+        grant.right is Right.USE and grant.names != "*" and grant.fits(name)
+        for grants in grants_by_holder(rules).values()
+        for grant in grants
     )
+
+
+def grants_by_holder(rules: Rules) -> dict[str, tuple[Grant, ...]]:
+    """Return the grants of each user, and of each group under ``GROUP_MARK`` and its name."""
+    of_users = {user.name: user.grants for user in rules.users.values()}
+    return of_users | {GROUP_MARK + group: grants for group, grants in rules.groups.items()}
+
+
+def reserving(rules: Rules, holder: str, grants: Iterable[Grant]) -> Iterator[Grant]:
+    """Yield those of a holder's grants to read that reserve names."""
+    older = None if rules.reserving is None else rules.reserving.get(holder, ())
+    for grant in grants:
+        is_older = older is None or grant.names in older
+        if is_older and grant.right is Right.READ and grant.names != "*":
+            yield grant
+
+
+def grant_texts(rules: Rules, holder: str, grants: Sequence[Grant]) -> list[str]:
+    """Describe a holder's grants for a listing."""
+    older = set(reserving(rules, holder, grants))
+    return [f"{g.right} {g.names}{' (reserves names)' * (g in older)}" for g in grants]
 
 
 def is_known(rules: Rules, who: Who) -> bool:
@@ -303,7 +357,7 @@ def grants_of(rules: Rules, who: Who) -> Sequence[Grant]:
 
 def patterns_seen(rules: Rules, who: Who, more: Iterable[str] = ()) -> Iterator[str]:
     """Yield sorted, non-overlapping patterns that cover a user's grants and ``more``."""
-    found = {grant.names for grant in grants_of(rules, who) if grant.right is not Right.OPERATE}
+    found = {grant.names for grant in grants_of(rules, who) if grant.right in OF_CHANNELS}
     found.update(more)
     last = ""
     for names in sorted(

@@ -5,9 +5,10 @@ name begins with ``@``, so no token can spell a name that belongs to another iss
 """
 
 import re
+from hashlib import sha256
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.log.rules.ids import MAX_NAME_CHARS
+from woodpecker.log.rules.ids import MAX_NAME_CHARS, check_name
 
 # The SCRAM user whose password is a secret of the cluster. No real user can have this name.
 # "_cluster:ann" has the permissions of user ann, which is how the console asks for its visitors.
@@ -46,6 +47,14 @@ def producer_prefix(user: str) -> str:
     if user.startswith(ISSUER_MARK):
         user = user.replace("%", "%25").replace(":", "%3A")
     return f"{user}:" if user else ""
+
+
+def broadcast_prefix(user: str) -> str:
+    """Do the same for the keys of broadcasts, which cannot have every character of a user's name."""
+    try:
+        return check_name(producer_prefix(user), "broadcast key")
+    except InvalidRequest:
+        return f"user~{sha256(user.encode()).hexdigest()[:32]}:" if user else ""
 
 
 def check_user_name(name: str) -> str:

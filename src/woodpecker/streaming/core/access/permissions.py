@@ -3,6 +3,7 @@
 An ACL that denies an action forbids it. Otherwise an ACL or a grant can allow it [C185].
 """
 
+from collections.abc import Collection
 from enum import StrEnum
 from functools import cached_property
 from typing import NamedTuple
@@ -24,13 +25,15 @@ from woodpecker.streaming.core.access.grants import (
     Who,
     depends_on_topic,
     grants_of,
+    is_granted,
+    is_granted_to_anyone,
     is_known,
     may,
     may_use_group,
     patterns_seen,
     possible_topic,
-    reserves,
 )
+from woodpecker.streaming.core.access.ownership import Standing, as_owner, may_change
 
 
 class Action(StrEnum):
@@ -50,6 +53,7 @@ class Action(StrEnum):
 
     SEE_GROUP = "see group"
     USE_GROUP = "use group"
+    RESET_GROUP = "reset group"
     DELETE_GROUP = "delete group"
     SEE_GROUP_SETTINGS = "see the settings of group"
     CONFIGURE_GROUP = "configure group"
@@ -86,19 +90,20 @@ NEEDS = {
     Action.CREATE: Need(Resource.TOPIC, Operation.CREATE, Right.MANAGE),
     Action.DELETE: Need(Resource.TOPIC, Operation.DELETE, Right.MANAGE),
     Action.TRIM: Need(Resource.TOPIC, Operation.DELETE, Right.MANAGE),
-    Action.MANAGE_REPLICAS: Need(Resource.TOPIC, Operation.DELETE, Right.MANAGE),
+    Action.MANAGE_REPLICAS: Need(Resource.TOPIC, Operation.DELETE, Right.SAVE),
     Action.ADD_PARTITIONS: Need(Resource.TOPIC, Operation.ALTER, Right.MANAGE),
     Action.SEE_SETTINGS: Need(Resource.TOPIC, Operation.DESCRIBE_CONFIGS),
     Action.CONFIGURE: Need(Resource.TOPIC, Operation.ALTER_CONFIGS, Right.MANAGE),
-    Action.SEE_GROUP: Need(Resource.GROUP, Operation.DESCRIBE, Right.READ),
-    Action.USE_GROUP: Need(Resource.GROUP, Operation.READ, Right.READ),
-    Action.DELETE_GROUP: Need(Resource.GROUP, Operation.DELETE, Right.READ),
-    Action.SEE_GROUP_SETTINGS: Need(Resource.GROUP, Operation.DESCRIBE_CONFIGS, Right.READ),
-    Action.CONFIGURE_GROUP: Need(Resource.GROUP, Operation.ALTER_CONFIGS, Right.READ),
-    Action.USE_SUBSCRIPTION: Need(Resource.GROUP, Operation.READ, Right.READ),
-    Action.RESET_SUBSCRIPTION: Need(Resource.GROUP, Operation.READ, Right.READ),
-    Action.ALTER_SUBSCRIPTION: Need(Resource.GROUP, Operation.ALTER_CONFIGS, Right.READ),
-    Action.DELETE_SUBSCRIPTION: Need(Resource.GROUP, Operation.DELETE, Right.READ),
+    Action.SEE_GROUP: Need(Resource.GROUP, Operation.DESCRIBE, Right.USE),
+    Action.USE_GROUP: Need(Resource.GROUP, Operation.READ, Right.USE),
+    Action.RESET_GROUP: Need(Resource.GROUP, Operation.READ, Right.USE),
+    Action.DELETE_GROUP: Need(Resource.GROUP, Operation.DELETE, Right.USE),
+    Action.SEE_GROUP_SETTINGS: Need(Resource.GROUP, Operation.DESCRIBE_CONFIGS, Right.USE),
+    Action.CONFIGURE_GROUP: Need(Resource.GROUP, Operation.ALTER_CONFIGS, Right.USE),
+    Action.USE_SUBSCRIPTION: Need(Resource.GROUP, Operation.READ, Right.USE),
+    Action.RESET_SUBSCRIPTION: Need(Resource.GROUP, Operation.READ, Right.USE),
+    Action.ALTER_SUBSCRIPTION: Need(Resource.GROUP, Operation.ALTER_CONFIGS, Right.USE),
+    Action.DELETE_SUBSCRIPTION: Need(Resource.GROUP, Operation.DELETE, Right.USE),
     Action.SEE_TRANSACTIONAL_ID: Need(Resource.TRANSACTIONAL_ID, Operation.DESCRIBE, Right.WRITE),
     Action.USE_TRANSACTIONAL_ID: Need(Resource.TRANSACTIONAL_ID, Operation.WRITE, Right.WRITE),
     Action.ABORT_TRANSACTION: Need(Resource.CLUSTER, Operation.ALTER, Right.WRITE),
@@ -109,8 +114,14 @@ NEEDS = {
     # No grant allows this one, because its holder could give themselves every other permission.
     Action.CHANGE_ACCESS: Need(Resource.CLUSTER, Operation.ALTER),
 }
+# Nobody comes to own an object by one of these [C1500].
 SUBSCRIPTION_CHANGES = frozenset(
-    (Action.RESET_SUBSCRIPTION, Action.ALTER_SUBSCRIPTION, Action.DELETE_SUBSCRIPTION)
+    (
+        Action.RESET_GROUP,
+        Action.RESET_SUBSCRIPTION,
+        Action.ALTER_SUBSCRIPTION,
+        Action.DELETE_SUBSCRIPTION,
+    )
 )
 
 
@@ -122,6 +133,7 @@ class Permissions:
         has_only_acls: whether the caller is a user for whom ACLs alone decide, as in Kafka. Such a
             user lacks what comes with any grant, such as the use of groups that nobody reserved.
         is_stored: whether the caller is a stored user, and not merely a member of a group.
+        caller: the owner of what the caller creates, or "" if the service has no users.
     """
 
     def __init__(self, rules: Rules, who: Who, host: str = "") -> None:
@@ -136,11 +148,14 @@ class Permissions:
         self.is_stored = user is not None
         self.has_only_acls = is_admitted and not has_grants and uses_acls
         self.acls = AclSet(rules.acls if is_admitted else (), who.user, host, who.groups)
+        self.caller = as_owner(rules, who)
         self._rules = rules
         self._who = who
 
     def allow(self, action: Action, name: str = "", topic: str = "") -> bool:
         """Decide whether the caller may do this to the channel, group or id called ``name``.
+
+        This knows no owners. Whoever changes a group, subscription or replica asks ``standing`` too.
 
         Args:
             topic: for a partition, its topic. For a subscription, which counts as a group, the
@@ -151,6 +166,36 @@ class Permissions:
         if self.acls.all and self.denial(action, name) is not None:
             return False
         return self._by_grant(action, name, topic) or self._by_acl(action, name, topic)
+
+    def standing(self, action: Action, name: str, channels: Collection[str] = ()) -> Standing:
+        """Return what ``may_change`` needs to decide about a subscription, group or replica [C1010].
+
+        Args:
+            channels: those that it reads. The caller's permission on them is checked separately.
+        """
+        rules, who = self._rules, self._who
+        if self.is_unlimited:
+            return Standing(caller=self.caller, manages=True)
+        is_replica = action is Action.MANAGE_REPLICAS
+        if not is_replica and self.denial(action, name) is not None:
+            return Standing()
+        # To users who have only ACLs, groups are as in Kafka.
+        managing = Action.TRIM if is_replica else Action.CONFIGURE
+        may_manage = bool(channels) and (is_replica or not self.has_only_acls)
+        manages = may_manage and all(self.allow(managing, channel) for channel in channels)
+        has_acl = not is_replica and self._by_acl(action, name, "")
+        if self.has_only_acls and not (manages or has_acl):
+            return Standing()
+        is_free = not is_granted_to_anyone(rules, name) and (
+            is_replica or may_use_group(rules, who, name)
+        )
+        return Standing(
+            caller=self.caller,
+            manages=manages,
+            is_granted=has_acl or is_granted(rules, who, name, by_reading=not is_replica),
+            may_create=is_free,
+            may_take=is_free and not is_replica and action not in SUBSCRIPTION_CHANGES,
+        )
 
     def denial(self, action: Action, name: str) -> Acl | None:
         """Return an ACL that denies the action, if there is one."""
@@ -227,11 +272,11 @@ class Permissions:
         return may(rules, who, Right.READ, name, topic) is not AccessVerdict.UNSEEN
 
     def _by_grant_on_group(self, action: Action, name: str, channel: str) -> bool:
-        """Decide about a Kafka group or, if it has a ``channel``, about a subscription [C1010]."""
+        """Decide by the name of a Kafka group or, if it has a ``channel``, of a subscription."""
+        if action in SUBSCRIPTION_CHANGES:
+            return may_change(self.standing(action, name, [channel] if channel else ()), "")
         if channel and self.allow(Action.CONFIGURE, channel):
             return True
-        if action in SUBSCRIPTION_CHANGES:
-            return reserves(grants_of(self._rules, self._who), name)
         # A reader sees all subscriptions, because they decide how long its messages are kept.
         if (
             channel

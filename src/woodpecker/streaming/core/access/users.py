@@ -25,8 +25,11 @@ from woodpecker.streaming.core.access.grants import (
     Right,
     Rules,
     User,
+    grants_by_holder,
+    reserving,
 )
 from woodpecker.streaming.core.access.names import GROUP, check_group_name, check_user_name
+from woodpecker.streaming.core.features import OWNERS, needs_level
 
 NO_QUOTA = Quota()
 MOST_ITERATIONS = 16_384  # as in Kafka
@@ -241,6 +244,37 @@ def _with_group(rules: Rules, group: str, grants: tuple[Grant, ...]) -> Rules:
     if len(groups) > MOST_GROUPS:
         raise InvalidRequest(f"{MOST_GROUPS} groups have grants, which is the limit")
     return replace(with_demand(rules), groups=_sorted(groups))
+
+
+def at_level(before: Rules, after: Rules, level: int, now_us: int) -> Rules:
+    """Complete a change with what owners need: when users were created, and which grants are old.
+
+    Raises: InvalidRequest: it adds a permission that the store's feature level lacks.
+    """
+    held = grants_by_holder(after)
+    if before.reserving is None and level < OWNERS:
+        rights = {grant.right for grants in held.values() for grant in grants}
+        if newer := sorted(rights & {Right.SAVE, Right.USE}):
+            raise InvalidRequest(needs_level(f"the permission {newer[0]}", OWNERS))
+        return after
+    if after == before or (before.reserving is None and not held):
+        return after
+    older = {
+        holder: tuple(
+            grant.names
+            for grant in reserving(before, holder, grants)
+            if grant in held.get(holder, ())
+        )
+        for holder, grants in grants_by_holder(before).items()
+    }
+    return replace(
+        after,
+        users={
+            name: user if name in before.users else replace(user, created_us=now_us)
+            for name, user in after.users.items()
+        },
+        reserving={holder: patterns for holder, patterns in older.items() if patterns},
+    )
 
 
 def with_quota(rules: Rules, names: str, quota: Quota) -> Rules:

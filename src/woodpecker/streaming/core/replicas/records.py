@@ -140,6 +140,7 @@ class ReplicaRecord:
         stored_bytes: what the listed and the retired snapshots take in the service's store.
         is_deleting: it is only left until its holds and objects are gone.
         is_adopting: the snapshots of 0.6.0 are about to be listed, and their heads may exist.
+        owner: as in ``core/access/ownership.py``, or "".
     """
 
     name: str
@@ -155,6 +156,7 @@ class ReplicaRecord:
     stored_bytes: int = 0
     is_deleting: bool = False
     is_adopting: bool = False
+    owner: str = ""
 
 
 def entry_of(head: SnapshotHead) -> ListedSnapshot:

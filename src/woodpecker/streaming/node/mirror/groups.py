@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+from woodpecker.streaming.auth.authorizer import PRINCIPAL
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.batch_meta import Forget, MirroredCommit
 from woodpecker.streaming.core.groups.records import (
@@ -91,6 +92,14 @@ class GroupRequests:
         ]
         if wanted:
             leader.check_serving()
+            # A copier claims nothing, so that the group belongs to its first user here [C1500].
+            owner = fold.group_owners.get(name, "")
+            changed = tuple({topics[offset].name for offset in wanted})
+            authorizer, principal = leader.context.authorizer, PRINCIPAL.get()
+            if refusal := authorizer.owner_refusal(
+                Action.USE_GROUP, name, principal, owner, changed
+            ):
+                raise Refused(refusal)
             _remove(leader, name, [offset for offset in wanted if offset.is_deleted])
             _write(leader, request, [offset for offset in wanted if not offset.is_deleted])
         stored, copies = dict(fold.groups.get(name, Group()).offsets), copies_of(fold, name)

@@ -23,6 +23,7 @@ async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedStat
     Raises: Refused, WoodpeckerError.
     """
     vcid, name = request.vcid, check_name(request.name, "subscription")
+    caller = ChannelAuthorizer(leader.context.authorizer)
     checked: str | None = None
     try:
         queue = await leader.queues.open(vcid, name)
@@ -36,7 +37,9 @@ async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedStat
         if checked is None:
             checked = await _default_target(leader, vcid)
         settings = _changed(QueueSettings(dead_letters=checked), request)
-        queue = await leader.queues.open(vcid, name, settings, request.start)
+        queue = await leader.queues.open(vcid, name, settings, request.start, caller.as_owner)
+    # Another user may have created it while this request waited.
+    caller.use_subscription(leader, vcid, name)
     _check_fixed(request, queue.settings)
     # Another worker may create or change the queue while this request waits.
     while checked != queue.settings.dead_letters:

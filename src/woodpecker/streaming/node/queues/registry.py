@@ -14,6 +14,7 @@ from woodpecker.streaming.core.queues.records import (
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start, StartForm
+from woodpecker.streaming.node.ownership import claim
 from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
 from woodpecker.streaming.node.queues.queue import Queue, Surroundings
 from woodpecker.streaming.node.queues.source import resolve_start
@@ -57,12 +58,13 @@ class Queues:
 
     async def open(
         self, vcid: int, name: str, settings: QueueSettings | None = None,
-        start: Start | int = _EARLIEST,
+        start: Start | int = _EARLIEST, owner: str = "",
     ) -> Queue:  # fmt: skip
         """Return a queue once it is durable. With ``settings``, create it if it is missing.
 
         Args:
             start: where a new queue begins. A number is an offset.
+            owner: that of a new queue.
 
         Raises: Refused: NOT_FOUND, INVALID, GONE, MOVED and others.
         """
@@ -76,7 +78,7 @@ class Queues:
                     await leader.prove()
                 else:
                     async with leader.subscriptions.name_lock((vcid, name)):
-                        await self._create(vcid, name, settings, start)
+                        await self._create(vcid, name, settings, start, owner)
             queue = self.find(vcid, name)
             await leader.settled()
         refusal = self._ended or (_not_found(vcid, name) if queue is None else queue.ended)
@@ -86,7 +88,7 @@ class Queues:
         return queue
 
     async def _create(
-        self, vcid: int, name: str, settings: QueueSettings, start: Start | int
+        self, vcid: int, name: str, settings: QueueSettings, start: Start | int, owner: str
     ) -> None:
         leader = self._leader
         check_settings(settings)
@@ -112,6 +114,7 @@ class Queues:
         first = max(first, leader.sequencer.fold.offsets[vcid].start)
         record = StartQueue(channel=vcid, name=name, settings=settings, first=first)
         leader.write_record(record)
+        claim(leader, vcid, name, owner)
 
     def find(self, vcid: int, name: str) -> Queue | None:
         """Return a queue if this leader knows it. Its creation may not be durable yet."""

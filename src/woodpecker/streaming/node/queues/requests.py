@@ -59,6 +59,8 @@ class QueueRequests:
                 return self._report(await self._change(request))
             case ResetQueue():
                 queue = await leader.queues.open(request.vcid, request.name)
+                # Another user may have created it during the wait.
+                self._caller.check(request, fold)
                 await queue.reset(request.start or request.offset)
                 self._caller.note_done(request, fold)
                 return await self._located(queue, with_ranges=False)
@@ -105,7 +107,9 @@ class QueueRequests:
             holds=request.holds,
         )
         start = request.start or request.offset
-        return await self._leader.queues.open(request.vcid, request.name, settings, start)
+        return await self._leader.queues.open(
+            request.vcid, request.name, settings, start, request.owner
+        )
 
     async def _change(self, request: ChangeQueue) -> Queue:
         queue = await self._leader.queues.open(request.vcid, request.name)
@@ -136,6 +140,7 @@ class QueueRequests:
             workers=found.workers,
             is_at_limit=found.is_at_limit,
             trouble=self._dead_letters.trouble(queue),
+            owner=self._leader.sequencer.fold.owners.get((queue.vcid, queue.name), ""),
         )
 
     async def _located(self, queue: Queue, *, with_ranges: bool) -> QueueReport:

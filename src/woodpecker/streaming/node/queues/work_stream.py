@@ -44,6 +44,7 @@ class _Seat:
     number: int
     worker: AttachedWorker
     counted: tuple[int, str]  # the key under which quotas count it
+    level: int  # the log's feature level when it was last checked as a user of its queue
     total: int = 0  # its newest Demand
     sent: int = 0  # messages since it joined
     asked: int = 0  # the number of its newest Settle that wants an answer
@@ -156,7 +157,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             self._check_permission(frame.vcid, frame.name)
             queue = await leader.queues.open(frame.vcid, frame.name)
             # The permission may have been revoked during the wait.
-            self._check_permission(frame.vcid, frame.name)
+            self._channel_authorizer.use_subscription(leader, frame.vcid, frame.name)
             quotas, fold = leader.context.quotas, leader.sequencer.fold
             if refusal := quotas.consumer_problem(fold, frame.vcid) or room_problem(
                 leader, len(self._seats)
@@ -174,7 +175,9 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             self._say_ended(number, refusal_from(error))
             return
         counted = quotas.joined(fold, frame.vcid)
-        seat = self._seats[number] = _Seat(number=number, worker=worker, counted=counted)
+        seat = self._seats[number] = _Seat(
+            number=number, worker=worker, counted=counted, level=fold.features
+        )
         leader.consumers += 1
         channel = fold.vchannels.get(frame.vcid)
         await self._admit(seat, frame, channel.tick if channel else 0)
@@ -280,6 +283,11 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
     def _settle(
         self, seat: _Seat, frame: work_frames.Settle, ranges: Sequence[Range], loss: Loss | None
     ) -> None:
+        if self._leader.sequencer.fold.features != seat.level:
+            # The worker joined before owners were recorded, and may stay for a long time.
+            queue = seat.worker.queue
+            self._channel_authorizer.use_subscription(self._leader, queue.vcid, queue.name)
+            seat.level = self._leader.sequencer.fold.features
         if loss is None:
             seat.worker.settle(
                 frame.disposition,

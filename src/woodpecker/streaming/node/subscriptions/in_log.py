@@ -11,6 +11,7 @@ from woodpecker.streaming.core.subscriptions.records import (
 )
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.admission import gone
+from woodpecker.streaming.node.ownership import claim
 from woodpecker.streaming.node.subscriptions.base import Decide, SubscriptionLeader
 from woodpecker.streaming.node.subscriptions.positions import SubscriptionPositions
 
@@ -50,20 +51,25 @@ class SubscriptionsInLog:
         await self._confirm()
         return found
 
-    async def change(self, key: Key, decide: Decide) -> CursorRecord | Refusal:
-        """Return what ``decide`` makes of a subscription, and store it unless it is a refusal."""
+    async def change(self, key: Key, decide: Decide, owner: str = "") -> CursorRecord | Refusal:
+        """Return what ``decide`` makes of a subscription, and store it unless it is a refusal.
+
+        It then belongs to ``owner``, unless it has one already.
+        """
         found = self._get(key)
         wanted = decide(found)
         if key[0] not in self._leader.sequencer.fold.vchannels:
             wanted = gone(key[0])
         if found is None and not isinstance(wanted, Refusal):
             wanted = self._refusal_if_full() or wanted
-        if isinstance(wanted, Refusal) or wanted == found:
-            await self._confirm()
-        else:
-            self.write(record_of(key, found, wanted))
-            self._positions.put(key, wanted.done)
-            await self._leader.settled()
+        is_changed = not isinstance(wanted, Refusal) and wanted != found
+        if not isinstance(wanted, Refusal):
+            if is_changed:
+                self.write(record_of(key, found, wanted))
+                self._positions.put(key, wanted.done)
+            if written := claim(self._leader, *key, owner):
+                self._written_end = written.end
+        await (self._leader.settled() if is_changed else self._confirm())
         return wanted
 
     async def delete(self, key: Key) -> None:

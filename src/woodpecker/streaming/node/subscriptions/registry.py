@@ -22,6 +22,7 @@ from woodpecker.streaming.core.subscriptions.records import (
     record_of,
 )
 from woodpecker.streaming.core.tables.holds import ChangeHold
+from woodpecker.streaming.core.tables.owners import SetOwner
 from woodpecker.streaming.core.values import ANYTHING, Position
 from woodpecker.streaming.node.subscriptions.base import SubscriptionLeader
 from woodpecker.streaming.node.subscriptions.in_cursors import (
@@ -87,7 +88,7 @@ class Subscriptions:
         column = meta.column
         if isinstance(column.body, Delete):
             self.positions.drop_channel(column.vcid)
-        elif isinstance(column.body, SubscriptionRecord | ChangeHold):
+        elif isinstance(column.body, SubscriptionRecord | ChangeHold | SetOwner):
             if meta.seq != self._run_end:
                 self._run_start = Position(meta.seq, 0, meta.tick - 1, column.low, column.term)
             self._run_end = meta.end

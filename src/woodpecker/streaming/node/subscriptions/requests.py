@@ -10,6 +10,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.log.rules.channel_snapshots import logs_in
 from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming import requests
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.read.start import channel_in, out_of_range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -21,12 +22,17 @@ from woodpecker.streaming.core.subscriptions.cursors import (
 )
 from woodpecker.streaming.core.subscriptions.records import Key
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.starts import begin_of, channel_of
 from woodpecker.streaming.node.serving import Serving
+from woodpecker.streaming.node.subscriptions.base import Decide
 from woodpecker.streaming.requests.holds import ReplicaHold
 
 
-async def open_cursor(serving: Serving, request: requests.OpenCursor) -> requests.CursorState:
+async def open_cursor(
+    serving: PchannelLeader, request: requests.OpenCursor
+) -> requests.CursorState:
     """Return a subscription's state. With ``attach``, create it if needed and become its holder."""
     await channel_of(serving, request.vcid)
     key, subscriptions = _key_of(request), serving.subscriptions
@@ -36,13 +42,33 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
     store = await subscriptions.store()
     if not (request.attach or request.create):
-        return _answer(key, await store.find(key) or _not_found(serving, key))
+        return _answer(serving, key, await store.find(key) or _not_found(serving, key))
     if await store.has(key):
-        return _answer(key, await store.change(key, partial(_opened, serving, request, None)))
+        return await _change(serving, request, partial(_opened, serving, request, None))
     async with subscriptions.name_lock(key):
         start = await _start_of(serving, request)
         with subscriptions.positions.placing(request.vcid, start):
-            return _answer(key, await store.change(key, partial(_opened, serving, request, start)))
+            return await _change(serving, request, partial(_opened, serving, request, start))
+
+
+async def _change(
+    serving: PchannelLeader, request: requests.OpenCursor | requests.CommitCursor, decide: Decide
+) -> requests.CursorState:
+    """Change a subscription, which its first user comes to own."""
+    key, caller = _key_of(request), ChannelAuthorizer(serving.context.authorizer)
+    action, owner = Action.USE_SUBSCRIPTION, caller.as_owner
+    if isinstance(request, requests.CommitCursor):
+        if request.reset:
+            action, owner = Action.RESET_SUBSCRIPTION, ""
+    elif caller.is_member and request.is_inherited:
+        owner = request.owner
+
+    def guarded(found: CursorRecord | None) -> CursorRecord | Refusal:
+        # Another user may have created it while this request waited.
+        return caller.subscription_problem(action, serving.sequencer.fold, *key) or decide(found)
+
+    store = await serving.subscriptions.store()
+    return _answer(serving, key, await store.change(key, guarded, owner))
 
 
 async def _start_of(serving: Serving, request: requests.OpenCursor) -> Position:
@@ -85,19 +111,20 @@ def _opened(
     )
 
 
-async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> requests.CursorState:
+async def commit_cursor(
+    serving: PchannelLeader, request: requests.CommitCursor
+) -> requests.CursorState:
     """Store a subscription's progress or reset it."""
     await channel_of(serving, request.vcid)
     await _check_positions(serving, request)
-    key, subscriptions = _key_of(request), serving.subscriptions
+    subscriptions = serving.subscriptions
     hold = subscriptions.positions.placing(request.vcid, request.done)
     with hold if request.reset else nullcontext():
         if request.reset:
             await _check_kept(serving, request.vcid, request.done)
-        store = await subscriptions.store()
         if request.can_wait:
             await subscriptions.wait_for_block()
-        return _answer(key, await store.change(key, partial(_committed, serving, request)))
+        return await _change(serving, request, partial(_committed, serving, request))
 
 
 async def _check_kept(serving: Serving, vcid: int, position: Position) -> None:
@@ -151,7 +178,7 @@ async def list_cursors(serving: Serving, request: requests.ListCursors) -> reque
     found = await store.all(request.vcid)
     holds = holds_in(serving.sequencer.fold, request.vcid)
     return requests.CursorList(
-        cursors=[_answer(key, found[key]) for key in sorted(found)],
+        cursors=[_answer(serving, key, found[key]) for key in sorted(found)],
         holds=holds,
         has_had_holds=bool(holds) or request.vcid in serving.sequencer.fold.releases,
     )
@@ -186,7 +213,7 @@ def _not_found(serving: Serving, key: Key) -> Refusal:
     return Refusal(kind=ErrorCode.NOT_FOUND, message=text)
 
 
-def _answer(key: Key, result: CursorRecord | Refusal) -> requests.CursorState:
+def _answer(serving: Serving, key: Key, result: CursorRecord | Refusal) -> requests.CursorState:
     if isinstance(result, Refusal):
         raise Refused(result)
     return requests.CursorState(
@@ -197,4 +224,5 @@ def _answer(key: Key, result: CursorRecord | Refusal) -> requests.CursorState:
         done=result.done,
         ranges=result.ranges,
         where=result.where,
+        owner=serving.sequencer.fold.owners.get(key, ""),
     )
