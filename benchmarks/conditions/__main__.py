@@ -26,7 +26,7 @@ import woodpecker as wp
 from woodpecker.bench.distant.server import distant_server
 from woodpecker.bench.figures import percentile
 from woodpecker.bench.peers import nats
-from woodpecker.bench.peers.base import NotHere, PeerPlace
+from woodpecker.bench.peers.base import NotHere, PeerFolders
 from woodpecker.bench.processes import HOST, free_port, running, serving
 from woodpecker.streaming.client.connection import calls
 from woodpecker.streaming.client.read.deliveries import Deliveries
@@ -72,7 +72,7 @@ class Bench:
             }
             folder = Path(stack.enter_context(TemporaryDirectory(dir=options.dir)))
             try:
-                peer = await enter(nats.running(PeerPlace(directory=folder, cache=folder)))
+                peer = await enter(nats.running(PeerFolders(directory=folder, cache=folder)))
                 systems[f"NATS {peer.version}"] = await swaps.Nats(peer.stream).open(), peer.pid
             except NotHere as error:
                 yield f"NATS was not measured, because {error}", False

@@ -34,7 +34,7 @@ from tests.kit.rig.history import History
 from tests.kit.rig.plan import PATIENCE_S
 
 import woodpecker as wp
-from woodpecker.streaming.client.replicas.member_place import MemberPlace
+from woodpecker.streaming.client.replicas.member_part_store import MemberPartStore
 
 CHANNEL, WRITERS, MEMORY, FILES = "transfers", "writers", "memory", "files"
 SAVING, UPLOADING, LOADING = "saving", "uploading", "loading"
@@ -364,13 +364,13 @@ class BooksInFiles(Books):
 
 def _trap_uploads(books):
     """Let a node freeze when an object is stored that no snapshot names yet."""
-    put = MemberPlace.put
+    put = MemberPartStore.put
 
     async def put_and_look(*arguments):
         await put(*arguments)
         books.stop_if_trapped(UPLOADING)
 
-    MemberPlace.put = put_and_look
+    MemberPartStore.put = put_and_look
 
 
 async def follow(client, role, history, mutant):

@@ -22,7 +22,7 @@ from woodpecker.bench.loads import wait_until_sealed
 from woodpecker.bench.pairs import Measure, Plan
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.peers import kafka, pulsar
-from woodpecker.bench.peers.base import NotHere, PeerLog, PeerPlace, Starter, cache_directory
+from woodpecker.bench.peers.base import NotHere, PeerFolders, PeerLog, Starter, cache_directory
 from woodpecker.bench.raw_object import PUT_BYTES
 from woodpecker.bench.report import FAILED, Report, Row, heading
 from woodpecker.bench.servers import started
@@ -190,7 +190,7 @@ async def _ours(target: Target) -> AsyncIterator[Sequence[_System]]:
 
 @asynccontextmanager
 async def _peer(start: Starter, directory: Path) -> AsyncIterator[Sequence[_System]]:
-    async with start(PeerPlace(directory=directory, cache=cache_directory())) as peers:
+    async with start(PeerFolders(directory=directory, cache=cache_directory())) as peers:
         systems = [_system(NAMES.get(peer.name, peer.name), peer.log) for peer in peers]
         yield [replace(system, finish=_sync, is_java=True) for system in systems]
 

@@ -11,7 +11,7 @@ from woodpecker.app.streaming import connect
 from woodpecker.base.host.children import WOODPECKER
 from woodpecker.bench import loads
 from woodpecker.bench.peers import nats
-from woodpecker.bench.peers.base import PeerPlace
+from woodpecker.bench.peers.base import PeerFolders
 from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.errors import Overloaded
 from woodpecker.log.handle import Log
@@ -151,8 +151,8 @@ class NatsCarrier:
 @asynccontextmanager
 async def nats_carriers(directory: Path) -> AsyncIterator[list[NatsCarrier]]:
     """Two servers: one that syncs, and one that acknowledges from memory. Raises: NotHere."""
-    place = PeerPlace(directory=directory, cache=directory)
-    async with nats.running(place) as synced, nats.running(place, is_synced=False) as cached:
+    folders = PeerFolders(directory=directory, cache=directory)
+    async with nats.running(folders) as synced, nats.running(folders, is_synced=False) as cached:
         yield [
             NatsCarrier(nats.NAME, synced),
             NatsCarrier(f"{nats.NAME}, page cache", cached),

@@ -7,7 +7,7 @@ from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.facade import Handle, Shown, mirror
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.handle import Log
-from woodpecker.log.replicas.places import Run, run_here
+from woodpecker.log.replicas.part_store import Run, run_here
 from woodpecker.streaming.client.replicas import replica
 from woodpecker.streaming.client.replicas.transacting import Writes
 from woodpecker.streaming.client.write.conditions import Reads

@@ -3,7 +3,7 @@
 import pytest
 
 from woodpecker.bench.peers import nats
-from woodpecker.bench.peers.base import NotHere, PeerPlace
+from woodpecker.bench.peers.base import NotHere, PeerFolders
 
 pytestmark = pytest.mark.integration
 
@@ -14,5 +14,5 @@ async def test_it_is_named_with_the_version_to_get(tmp_path, monkeypatch):
     server.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(NotHere, match=r"v2\.9\.10 .* 2\.10 or newer"):
-        async with nats.running(PeerPlace(directory=tmp_path, cache=tmp_path)):
+        async with nats.running(PeerFolders(directory=tmp_path, cache=tmp_path)):
             pass

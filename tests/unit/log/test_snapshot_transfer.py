@@ -22,7 +22,7 @@ from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.log.formats import snapshot_index
 from woodpecker.log.formats.records import digest_of
 from woodpecker.log.replicas import local_files, reading, uploading
-from woodpecker.log.replicas.places import LogPlace
+from woodpecker.log.replicas.part_store import LogPartStore
 from woodpecker.log.replicas.replica_base import StateFunctions
 from woodpecker.log.replicas.transfer import Transfer, verify
 from woodpecker.log.rules import snapshot_parts as rules
@@ -43,7 +43,7 @@ def _small_sizes(monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
 
 
-class Watched(LogPlace):
+class Watched(LogPartStore):
     """A log's objects, with counts of the bytes that move. ``before`` can delay or fail a request."""
 
     def __init__(self, log):

@@ -21,7 +21,7 @@ from woodpecker.bench.transactions import (
     ratio_of,
 )
 
-PLACES = {OURS: "directory", DISTANT: f"PUT {PUT_MS:.0f} ms"}
+STORE_LABELS = {OURS: "directory", DISTANT: f"PUT {PUT_MS:.0f} ms"}
 # For each system: whom its commit latency is compared with, and the multiple that is allowed.
 LATENCIES = {OURS: (FORCED, 1.5), DISTANT: (BARE_PUT, None)}
 # Kafka is warmed for this many slices. After a shorter time, its JVM is still compiling.
@@ -33,11 +33,13 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
     async with open_target(base) as target:
         results = await compare(target, plan, say, warm_up_s=WARM_UP_SLICES * plan.seconds)
     rows, paced = [], results[PACED]
-    for system, place in PLACES.items():
+    for system, store_label in STORE_LABELS.items():
         peer, most = LATENCIES[system]
         rows.append(
             Found(
-                goal=Goal(f"Kafka transaction on 4 partitions, {place}, commit p50", most, "x"),
+                goal=Goal(
+                    f"Kafka transaction on 4 partitions, {store_label}, commit p50", most, "x"
+                ),
                 value=ratio_of(PACED, paced[system], paced[peer]),
                 ours=_p50(paced[system]),
                 limit=f"{peer} {_p50(paced[peer])}",
@@ -45,7 +47,7 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
         )
         rows += [
             Found(
-                goal=Goal(f"Kafka transactions, {place}, {load.name}", None, " commits/s"),
+                goal=Goal(f"Kafka transactions, {store_label}, {load.name}", None, " commits/s"),
                 value=rate_of(results[load][system]),
                 limit=f"{FORCED} {rate_of(results[load][FORCED]):,.0f} commits/s",
             )

@@ -41,14 +41,14 @@ class Peer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PeerPlace:
+class PeerFolders:
     """Where a peer may work: a scratch directory, and a cache that stays."""
 
     directory: Path
     cache: Path
 
 
-Starter = Callable[[PeerPlace], AbstractAsyncContextManager[Sequence[Peer]]]
+Starter = Callable[[PeerFolders], AbstractAsyncContextManager[Sequence[Peer]]]
 """Starts a peer, in one or more settings. Raises: NotHere."""
 
 

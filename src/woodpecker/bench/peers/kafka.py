@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import Any
 
-from woodpecker.bench.peers.base import NotHere, Peer, PeerLog, PeerPlace, client_library
+from woodpecker.bench.peers.base import NotHere, Peer, PeerFolders, PeerLog, client_library
 from woodpecker.bench.peers.kafka_server import VERSION, kafka_server, retention_settings
 
 POLL_S = 0.1
@@ -73,13 +73,13 @@ def _counting(
 
 
 @asynccontextmanager
-async def started(place: PeerPlace, *, keep_bytes: int = 0) -> AsyncIterator[Sequence[Peer]]:
+async def started(folders: PeerFolders, *, keep_bytes: int = 0) -> AsyncIterator[Sequence[Peer]]:
     """See ``Starter``. ``keep_bytes`` limits the size of each topic."""
     limit = {"retention.bytes": str(keep_bytes)} if keep_bytes else {}
     library = client_library("confluent_kafka", "confluent-kafka")
     async with AsyncExitStack() as stack:
         retention = retention_settings(keep_bytes) if keep_bytes else ""
-        server = kafka_server(place.directory, place.cache, settings=retention)
+        server = kafka_server(folders.directory, folders.cache, settings=retention)
         address, pid = await stack.enter_async_context(server)
         pids, what = [pid], f"Kafka {VERSION}, 1 node (KRaft)"
         single, bulk = (stack.enter_context(_Polled(library, address, ms)) for ms in (0, BULK_MS))

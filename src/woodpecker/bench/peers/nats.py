@@ -9,7 +9,7 @@ from typing import Any
 
 from woodpecker.bench.peers.base import (
     NotHere,
-    PeerPlace,
+    PeerFolders,
     client_library,
     find_program,
     server_version,
@@ -66,7 +66,7 @@ def is_older(version: str, than: list[int]) -> bool:
 
 
 @asynccontextmanager
-async def running(place: PeerPlace, *, is_synced: bool = True) -> AsyncIterator[Running]:
+async def running(folders: PeerFolders, *, is_synced: bool = True) -> AsyncIterator[Running]:
     """A server with one stream. Raises: NotHere.
 
     ``is_synced``: each message before it is acknowledged; else it is in the page cache by then.
@@ -77,14 +77,14 @@ async def running(place: PeerPlace, *, is_synced: bool = True) -> AsyncIterator[
         raise NotHere(f"its server {version} cannot sync each message: {HOW_TO_GET}")
     nats = client_library("nats", "nats-py")
     kind = "synced" if is_synced else "cached"
-    port, config = free_port(), place.directory / f"nats-{kind}.conf"
+    port, config = free_port(), folders.directory / f"nats-{kind}.conf"
     interval = "\n sync_interval: always " if is_synced else ""
     config.write_text(
         f"host: {HOST}\nport: {port}\n"
-        f'jetstream {{ store_dir: "{place.directory / f"nats-{kind}"}"{interval} }}\n'
+        f'jetstream {{ store_dir: "{folders.directory / f"nats-{kind}"}"{interval} }}\n'
     )
     argv = [server, "-c", str(config)]
-    async with serving(argv, port, place.directory / f"nats-{kind}.log") as process:
+    async with serving(argv, port, folders.directory / f"nats-{kind}.log") as process:
         connection = await nats.connect(f"nats://{HOST}:{port}")
         stream = connection.jetstream(publish_async_max_pending=PENDING, timeout=60)
         await stream.add_stream(name="bench", subjects=[SUBJECT], storage="file", num_replicas=1)

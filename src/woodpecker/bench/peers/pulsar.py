@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Any
 
-from woodpecker.bench.peers.base import NotHere, Peer, PeerPlace, client_library
+from woodpecker.bench.peers.base import NotHere, Peer, PeerFolders, client_library
 from woodpecker.bench.peers.pulsar_server import VERSION, pulsar_server
 
 # A new broker can take many seconds to create its first topic.
@@ -55,17 +55,19 @@ class _Topic:
 
 
 @asynccontextmanager
-async def started(place: PeerPlace) -> AsyncIterator[Sequence[Peer]]:
+async def started(folders: PeerFolders) -> AsyncIterator[Sequence[Peer]]:
     """See ``Starter``."""
     pulsar = client_library("pulsar", "pulsar-client")
     async with AsyncExitStack() as stack:
-        server = pulsar_server(place.directory, place.cache)
+        server = pulsar_server(folders.directory, folders.cache)
         address, pid = await stack.enter_async_context(server)
         pids, what = [pid], f"Pulsar {VERSION}, 1 bookie: synced before each acknowledgement"
         client = pulsar.Client(
             f"pulsar://{address}",
             operation_timeout_seconds=TIMEOUT_S,
-            logger=pulsar.FileLogger(pulsar.LoggerLevel.Error, str(place.directory / "pulsar.log")),
+            logger=pulsar.FileLogger(
+                pulsar.LoggerLevel.Error, str(folders.directory / "pulsar.log")
+            ),
         )
         stack.push_async_callback(asyncio.to_thread, client.close)
         create = partial(

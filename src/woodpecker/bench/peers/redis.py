@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 from woodpecker.bench.peers.base import (
-    PeerPlace,
+    PeerFolders,
     find_program,
     server_version,
 )
@@ -22,16 +22,16 @@ class Running:
 
 
 @asynccontextmanager
-async def running(place: PeerPlace) -> AsyncIterator[Running]:
+async def running(folders: PeerFolders) -> AsyncIterator[Running]:
     """Start a server. Raises: NotHere."""
     server = find_program("redis-server", "apt-get install redis-server")
     version = server_version(server).split()[2].removeprefix("v=")
-    port, directory = free_port(), place.directory / "redis"
+    port, directory = free_port(), folders.directory / "redis"
     directory.mkdir()
     flags = {
         "bind": HOST, "port": str(port), "dir": str(directory), "save": "",
         "appendonly": "yes", "appendfsync": "always",
     }  # fmt: skip
     argv = [server, *(word for name, value in flags.items() for word in (f"--{name}", value))]
-    async with serving(argv, port, place.directory / "redis.log") as process:
+    async with serving(argv, port, folders.directory / "redis.log") as process:
         yield Running(port, process.pid, version)

@@ -13,7 +13,7 @@ from typing import Any
 from woodpecker.base.host.children import WOODPECKER
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.peers import nats, redis
-from woodpecker.bench.peers.base import NotHere, PeerPlace, client_library
+from woodpecker.bench.peers.base import NotHere, PeerFolders, client_library
 from woodpecker.bench.processes import HOST, free_port, running, serving
 from woodpecker.bench.queues.board import Board
 from woodpecker.bench.queues.nats import BATCHES_FROM
@@ -51,7 +51,7 @@ async def woodpecker_system(
 async def redis_systems(directory: Path) -> AsyncIterator[list[System]]:
     """Run Redis. Raises: NotHere."""
     client_library("redis", "redis")
-    async with redis.running(PeerPlace(directory=directory, cache=directory)) as server:
+    async with redis.running(PeerFolders(directory=directory, cache=directory)) as server:
         name = f"Redis {server.version}" + ("" if find_spec("hiredis") else " without hiredis")
         address = f"{HOST}:{server.port}"
         yield [System(name=name, kind="redis:RedisQueue", address=address, pid=server.pid)]
@@ -60,7 +60,7 @@ async def redis_systems(directory: Path) -> AsyncIterator[list[System]]:
 @asynccontextmanager
 async def nats_systems(directory: Path) -> AsyncIterator[list[System]]:
     """Run NATS, and offer both kinds of its streams. Raises: NotHere."""
-    async with nats.running(PeerPlace(directory=directory, cache=directory)) as server:
+    async with nats.running(PeerFolders(directory=directory, cache=directory)) as server:
         if nats.is_older(server.version, BATCHES_FROM):
             raise NotHere(f"its server {server.version} has no batches: {HOW_TO_GET_NATS}")
         kinds = {"work queue": "nats:NatsQueue", "with unsynced acks": "nats:NatsLimitsQueue"}

@@ -10,7 +10,7 @@ from woodpecker.errors import Corrupt
 from woodpecker.log.formats.checksum import Checksum
 from woodpecker.log.formats.records import digest_of
 from woodpecker.log.formats.snapshot_index import decode_index, decode_root, hash_of
-from woodpecker.log.replicas.places import Place
+from woodpecker.log.replicas.part_store import PartStore
 from woodpecker.log.replicas.window import WINDOW_BYTES, off_loop
 from woodpecker.log.rules.snapshot_parts import OBJECT_BYTES, Contents, Index, SnapshotObject
 from woodpecker.log.storage.base import Buffer
@@ -36,12 +36,12 @@ async def read_in_order(
 
 
 class StoredSnapshotReader:
-    """One snapshot in its place, which errors call ``named``. Every method can raise Corrupt."""
+    """One stored snapshot, which errors call ``named``. Every method can raise Corrupt."""
 
-    def __init__(self, runtime: Runtime, place: Place, contents: Contents, named: str) -> None:
+    def __init__(self, runtime: Runtime, store: PartStore, contents: Contents, named: str) -> None:
         self.contents = contents
         self._runtime = runtime
-        self._place = place
+        self._store = store
         self._named = named
 
     def damaged(self, how: str) -> Corrupt:
@@ -50,7 +50,7 @@ class StoredSnapshotReader:
 
     async def read(self, obj: SnapshotObject, start: int, size_bytes: int) -> Buffer:
         """Return a stretch of an object, unchecked except for its length."""
-        data = await self._place.get(obj.name, start, size_bytes)
+        data = await self._store.get(obj.name, start, size_bytes)
         if data is None:
             raise self.damaged(f"lacks a part: object {obj.name} is missing")
         if len(data) != size_bytes:
@@ -109,9 +109,9 @@ class StoredSnapshotReader:
                 yield PrefetchLoad(size_bytes=size_bytes, start=read)
 
 
-async def verify(runtime: Runtime, place: Place, contents: Contents, named: str) -> None:
+async def verify(runtime: Runtime, store: PartStore, contents: Contents, named: str) -> None:
     """Read all of a snapshot. Raises: Corrupt: something is missing or wrong."""
-    stored = StoredSnapshotReader(runtime, place, contents, named)
+    stored = StoredSnapshotReader(runtime, store, contents, named)
     if contents.form == "parts":
         await stored.read_parts(len)
     else:

@@ -21,7 +21,7 @@ from woodpecker.log.formats.checksum import Checksum
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.replicas import snapshot_leftovers as leftovers
 from woodpecker.log.replicas.local_files import SnapshotFile, wrote_nothing
-from woodpecker.log.replicas.places import Need, check_room
+from woodpecker.log.replicas.part_store import Need, check_room
 from woodpecker.log.replicas.snapshot_checks import ADVICE, PARTS_AT_ONCE, read_parts
 from woodpecker.log.replicas.window import Window, off_loop
 from woodpecker.log.rules import snapshots

@@ -1,4 +1,4 @@
-"""Moves the snapshots of one node between its functions, its folder and their place.
+"""Moves the snapshots of one node between its functions, its folder and their store.
 
 [C1165] A save fails if a file's size, time or inode changes between ``checkpoint`` and the end of
 the upload. A file is not read again only while the kept snapshot has a link to it, which keeps
@@ -40,7 +40,7 @@ from woodpecker.log.replicas.local_files import (
     scan,
     wrote_nothing,
 )
-from woodpecker.log.replicas.places import Place
+from woodpecker.log.replicas.part_store import PartStore
 from woodpecker.log.replicas.reading import StoredSnapshotReader, verify
 from woodpecker.log.replicas.uploading import Source, Upload
 from woodpecker.log.replicas.window import has_threads, off_loop
@@ -98,17 +98,17 @@ class Transfer:
 
     @asynccontextmanager
     async def fetch(
-        self, place: Place, contents: Contents, named: str, *, streams: bool = False
+        self, store: PartStore, contents: Contents, named: str, *, streams: bool = False
     ) -> AsyncIterator[Fetched]:
         """Download a snapshot, which errors call ``named``.
 
         Args:
             streams: ``load`` runs in a thread, so it may begin while parts still arrive. On the event
                 loop it would block the download, and perhaps the server too.
-        Raises: Corrupt, OSError, and the errors of the place.
+        Raises: Corrupt, OSError, and the errors of the store.
         """
         async with AsyncExitStack() as stack:
-            fetched = Fetched(self, StoredSnapshotReader(self.runtime, place, contents, named))
+            fetched = Fetched(self, StoredSnapshotReader(self.runtime, store, contents, named))
             await fetched.begin(stack, streams=streams and has_threads())
             yield fetched
 
@@ -188,13 +188,13 @@ class Draft:
             raise wrote_nothing("save" if self._form == "stream" else "checkpoint")
 
     async def upload(
-        self, place: Place, name_of: Callable[[int], str], base: Contents | None
+        self, store: PartStore, name_of: Callable[[int], str], base: Contents | None
     ) -> Contents:
         """Store the snapshot without listing it, or else discard what it has stored.
 
         Args:
             name_of: returns the name of its nth object, counted from 0.
-        Raises: InvalidRequest: a linked file has changed. OSError, and the errors of the place.
+        Raises: InvalidRequest: a linked file has changed. OSError, and the errors of the store.
         """
         tree, kept = self._tree, self._folder.kept if self._folder else None
         source = Source(
@@ -202,7 +202,7 @@ class Draft:
             await off_loop(partial(self._linked, kept)) if kept and self._stamps else {},
             kept.index.part_bytes if kept else 0, self._changed,
         )  # fmt: skip
-        upload = Upload(self._transfer.runtime, place, name_of, source)
+        upload = Upload(self._transfer.runtime, store, name_of, source)
         if upload.size_bytes > rules.MOST_BYTES:
             raise InvalidRequest(
                 f"a snapshot of {upload.size_bytes:,} bytes is larger than {rules.MOST_BYTES >> 30} "
@@ -220,7 +220,7 @@ class Draft:
             if self._folder is not None:
                 await off_loop(partial(self._folder.keep, KeptSnapshot(tree, index, self._stamps)))
         except BaseException:
-            await place.discard(upload.begun)
+            await store.discard(upload.begun)
             raise
         return Contents(form=self._form, root=root, size_bytes=upload.size_bytes, objects=objects)
 

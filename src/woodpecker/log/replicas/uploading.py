@@ -11,7 +11,7 @@ from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.log.formats import snapshot_index as formats
 from woodpecker.log.formats.records import digest_of
 from woodpecker.log.replicas.local_files import Files
-from woodpecker.log.replicas.places import Need, Place
+from woodpecker.log.replicas.part_store import Need, PartStore
 from woodpecker.log.replicas.reading import StoredSnapshotReader
 from woodpecker.log.replicas.window import WINDOW_BYTES, Window, off_loop
 from woodpecker.log.rules import snapshot_parts as rules
@@ -61,12 +61,12 @@ class Upload:
     """
 
     def __init__(
-        self, runtime: Runtime, place: Place, name_of: Callable[[int], str], source: Source
+        self, runtime: Runtime, store: PartStore, name_of: Callable[[int], str], source: Source
     ) -> None:
         self.begun: list[str] = []
         self.size_bytes = sum(file.size_bytes for file in source.files)
         self._runtime = runtime
-        self._place = place
+        self._store = store
         self._name_of = name_of
         self._source = source
         self._stored: dict[int, SnapshotObject] = {}
@@ -124,8 +124,8 @@ class Upload:
 
     async def _check_base(self, base: Contents) -> tuple[Index, list[int]]:
         """Return the base's index, and the objects to build on [C1160]. Raises: Corrupt."""
-        stored = StoredSnapshotReader(self._runtime, self._place, base, "an earlier snapshot")
-        sizes = await self._place.sizes()
+        stored = StoredSnapshotReader(self._runtime, self._store, base, "an earlier snapshot")
+        sizes = await self._store.sizes()
         for obj in base.objects:
             if sizes is not None and sizes.get(obj.name) != obj.size_bytes:
                 raise stored.damaged(f"lacks a part: object {obj.name} is missing or too short")
@@ -173,6 +173,6 @@ class Upload:
         self.begun.append(name := self._name_of(pack.number))
         self._begun_bytes += len(data)
         whole_bytes = max(self._expected_bytes, self._begun_bytes)
-        await self._place.put(name, data, Need(whole_bytes - self._stored_bytes, whole_bytes))
+        await self._store.put(name, data, Need(whole_bytes - self._stored_bytes, whole_bytes))
         self._stored_bytes += len(data)
         self._stored[pack.number] = SnapshotObject(name=name, size_bytes=len(data), digest=digest)

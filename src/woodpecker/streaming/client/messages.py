@@ -181,10 +181,10 @@ class Message:
         if barrier and self.key is not None:
             raise InvalidRequest("barrier=True: a barrier goes to all partitions, and has no key")
         made = self.__class__(self.payload, key=self.key, properties=self.pairs, type=self.type)
-        made._place_at(position, partition, is_barrier=barrier)  # noqa: SLF001  its own class
+        made._set_position(position, partition, is_barrier=barrier)  # noqa: SLF001  its own class
         return made
 
-    def _place_at(self, position: Position, partition: int, *, is_barrier: bool) -> None:
+    def _set_position(self, position: Position, partition: int, *, is_barrier: bool) -> None:
         self._seq, self._index, self.tick = position.seq, position.index, position.tick
         self._low, self._term, self._offset_shift = position.low, position.term, 0
         self._origin, self._partition = PartitionId(0, partition, 1), partition

@@ -15,7 +15,7 @@ from woodpecker.base.runtime.shared import SharedQuestions
 from woodpecker.base.runtime.tasks import mark_error_seen
 from woodpecker.errors import AlreadyExists, NotFound
 from woodpecker.log.cursor import cursors_of
-from woodpecker.log.replicas.places import LogPlace, Need, NoRoom
+from woodpecker.log.replicas.part_store import LogPartStore, Need, NoRoom
 from woodpecker.log.rules.disk_space import snapshot_kind
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.snapshot_parts import OBJECT_BYTES
@@ -57,8 +57,8 @@ class _Known(NamedTuple):
     saving: SaveLease | None
     keep: KeepPolicy
     replaces_one: bool
-    place: LogPlace
-    places: dict[SnapshotFolder, LogPlace | None]  # all that may be read, once they are opened
+    store: LogPartStore
+    stores: dict[SnapshotFolder, LogPartStore | None]  # all that may be read, once they are opened
     read_ms: float
 
 
@@ -102,9 +102,9 @@ class Parts:
         need = Need(min(max(request.left_bytes, size_bytes), whole_bytes), whole_bytes)
         topic = self._context.catalog.copy.channels.get(channel.topic, channel)
         frees = rules.frees_messages(known.keep, topic.attributes, topic.retention_age_s)
-        known.place.kind = snapshot_kind(frees_messages=frees, replaces_one=known.replaces_one)
+        known.store.kind = snapshot_kind(frees_messages=frees, replaces_one=known.replaces_one)
         try:
-            await known.place.put(request.part, request.data, need)
+            await known.store.put(request.part, request.data, need)
         except NoRoom as error:
             return PartStored(no_room=str(error))
         except AlreadyExists:
@@ -117,25 +117,25 @@ class Parts:
             raise _refused(ErrorCode.INVALID, f"a read must have 1 to {OBJECT_BYTES} bytes")
         check_name(request.part, "part")
         folder, known = SnapshotFolder(prefix=request.prefix, log=request.log), self._known.get(key)
-        if known is None or folder not in known.places:
+        if known is None or folder not in known.stores:
             known = await self._shared_read(key)
-        if folder not in known.places:
+        if folder not in known.stores:
             raise _no_replica(key)
         await self._charge_read(channel, request.length)
-        place = known.places[folder] = known.places[folder] or await self._place_of(folder)
-        data = await place.get(request.part, request.start, request.length) if place else None
-        if data is None and folder not in (await self._shared_read(key)).places:
+        store = known.stores[folder] = known.stores[folder] or await self._store_of(folder)
+        data = await store.get(request.part, request.start, request.length) if store else None
+        if data is None and folder not in (await self._shared_read(key)).stores:
             raise _no_replica(key)
         return PartData(is_missing=True) if data is None else PartData(data=memoryview(data))
 
-    async def _place_of(self, folder: SnapshotFolder) -> LogPlace | None:
+    async def _store_of(self, folder: SnapshotFolder) -> LogPartStore | None:
         """Return a folder in a user's log, or None if that log is gone."""
         env = self._context.client.environment
         try:
             manifest = await env.catalog.read(folder.log)
         except NotFound:
             return None
-        return LogPlace(env, manifest.name, manifest.log_id, folder.prefix, manifest=manifest)
+        return LogPartStore(env, manifest.name, manifest.log_id, folder.prefix, manifest=manifest)
 
     async def _authorize(self, request: PutPart | GetPart) -> tuple[Channel, _Key]:
         catalog, first, ref = self._context.catalog, None, request.replica
@@ -172,7 +172,7 @@ class Parts:
         prefix = names.own_prefix(record.id)
         if len(self._known) >= KNOWN_REPLICAS:
             del self._known[next(iter(self._known))]
-        place = LogPlace(
+        store = LogPartStore(
             env,
             manifest.name,
             manifest.log_id,
@@ -180,9 +180,9 @@ class Parts:
             manifest=manifest,
             confirm=self._confirm_later,
         )
-        places = dict.fromkeys(record.folders) | {SnapshotFolder(prefix=prefix): place}
+        stores = dict.fromkeys(record.folders) | {SnapshotFolder(prefix=prefix): store}
         replaces_one = rules.replaces_one(record, record.keep, 0, env.runtime.now_us())
-        known = _Known(prefix, record.saving, record.keep, replaces_one, place, places, began_ms)
+        known = _Known(prefix, record.saving, record.keep, replaces_one, store, stores, began_ms)
         self._known[key] = known
         return known
 

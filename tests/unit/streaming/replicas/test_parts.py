@@ -8,10 +8,10 @@ import pytest
 from tests.unit.streaming.replicas.service_kit import on_cluster
 
 import woodpecker as wp
-from woodpecker.log.replicas.places import Need
+from woodpecker.log.replicas.part_store import Need
 from woodpecker.log.rules.disk_space import DiskSpace
 from woodpecker.log.rules.snapshot_parts import OBJECT_BYTES
-from woodpecker.streaming.client.replicas.member_place import MemberPlace
+from woodpecker.streaming.client.replicas.member_part_store import MemberPartStore
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.replicas import names
@@ -36,7 +36,7 @@ class Save:
         return self
 
     def place_of(self, ref):
-        return MemberPlace(
+        return MemberPartStore(
             self.service.client.environment, channel=ref.channel, vcid=ref.vcid, replica=ref.name,
             is_whole=ref.is_whole, prefix=self.begun.folder.prefix, log=self.begun.folder.log,
         )  # fmt: skip

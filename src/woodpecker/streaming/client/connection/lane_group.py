@@ -40,7 +40,7 @@ class LaneGroup[L: Lane]:
         self._lanes: dict[str, L] = {}
         self._assignments: dict[int, _Assignment] = {}
         self._numbers = count(1)
-        self._applied: Holders | None = None  # the splits that all places agree with
+        self._applied: Holders | None = None  # the splits that all placements agree with
         self._watching = env.routing.watch(self._follow_splits)
 
     def of(self, pchannel: str) -> L:

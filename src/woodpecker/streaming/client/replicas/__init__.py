@@ -8,7 +8,7 @@
    the partitions by their ticks, which ``streaming/coordinator/growing.py`` has made agree.
 4. ``saving.py`` decides when to save, and does so between two lists.
 5. ``snapshots.py`` asks the coordinator for the leases of both, and moves the data through
-   ``member_place.py`` or the user's log. The coordinator lists snapshots, moves holds and trims.
+   ``member_part_store.py`` or the user's log. The coordinator lists snapshots, moves holds and trims.
 6. ``reports.py`` renews the leases, and tells the coordinator what ``descriptions.py`` shows.
 
 ``transacting.py`` runs a function between two lists, and sends its result as a conditional write.

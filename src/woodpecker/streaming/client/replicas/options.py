@@ -9,7 +9,7 @@ from types import EllipsisType
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.handle import Log
-from woodpecker.log.replicas.places import Run, run_here
+from woodpecker.log.replicas.part_store import Run, run_here
 from woodpecker.log.replicas.replica_base import StateFunctions, check_counts
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.reading import absolute

@@ -1,4 +1,4 @@
-"""Where a replica's state stands in its channel, and what the leaders say about such a place."""
+"""Where a replica's state stands in its channel, and what the leaders say about such positions."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -21,28 +21,29 @@ from woodpecker.streaming.core.values import Boundary, PartitionId
 from woodpecker.streaming.requests import ReadPoint
 from woodpecker.streaming.requests.holds import Fit, PositionVerdict, StatePosition
 
-Places = Sequence[SnapshotPosition]
+SnapshotPositions = Sequence[SnapshotPosition]
 """Where a state stands in the first partitions of a handle. It has nothing of any others."""
 
 _GRAVITY = Fit.CONTINUES, Fit.LACKS_TOMBSTONE, Fit.TRIMMED, Fit.CUT_OFF, Fit.FOREIGN
 
 
-def position_of(place: SnapshotPosition, number: int) -> Boundary:
+def position_of(saved_at: SnapshotPosition, number: int) -> Boundary:
     """Return the position at which a state is continued in the partition with this number."""
-    origin = PartitionId(place.vcid, number, place.created_tick)
-    return Boundary(place.seq, place.index, place.tick, place.low, place.term).of(origin)
+    origin = PartitionId(saved_at.vcid, number, saved_at.created_tick)
+    fields = saved_at.seq, saved_at.index, saved_at.tick, saved_at.low, saved_at.term
+    return Boundary(*fields).of(origin)
 
 
-def place_of(at: Boundary, tombstones: tuple[int, int] = (0, 0)) -> SnapshotPosition:
+def snapshot_position_of(at: Boundary, tombstones: tuple[int, int] = (0, 0)) -> SnapshotPosition:
     """Return what a snapshot stores of a position."""
     origin, fields = at.origin or PartitionId(0), (at.seq, at.index, at.tick, at.low, at.term)
     return SnapshotPosition(*fields, origin.vcid, origin.created_tick, tombstones)
 
 
-def needless_tombstones(place: SnapshotPosition, point: ReadPoint) -> tuple[int, int]:
-    """Return below where a state that begins at a place, after a read point, needs none [C883]."""
-    if place != NOTHING:
-        return place.tombstones_end
+def needless_tombstones(saved_at: SnapshotPosition, point: ReadPoint) -> tuple[int, int]:
+    """Return below where a state that begins at a position, after a read point, needs none [C883]."""
+    if saved_at != NOTHING:
+        return saved_at.tombstones_end
     ends = point.tombstones_end or NOWHERE, point.clean_end or NOWHERE
     return max((end.seq, end.index) for end in ends)
 
@@ -92,7 +93,7 @@ class _Change(NamedTuple):
 
 
 class ReplicaProgress:
-    """The place of one replica's state. Partitions go by their index in the handle.
+    """The positions of one replica's state. Partitions go by their index in the handle.
 
     Attributes:
         reader: None while the state is being replaced.
@@ -125,15 +126,17 @@ class ReplicaProgress:
             tick = self.reader.created_tick(number)
         return replace(origin_of(self.layout.partitions[number]), created_tick=tick)
 
-    def positions_of(self, places: Places) -> list[Boundary]:
+    def positions_of(self, saved: SnapshotPositions) -> list[Boundary]:
         """Return the positions at which a state is continued."""
-        return [position_of(place, at) for at, place in enumerate(places, self.layout.first_number)]
+        return [
+            position_of(saved_at, at) for at, saved_at in enumerate(saved, self.layout.first_number)
+        ]
 
     # --- moving ---
 
     def begin_at(
         self,
-        places: Places,
+        saved: SnapshotPositions,
         count: int,
         points: Sequence[ReadPoint],
         until: Sequence[End] | None,
@@ -141,8 +144,8 @@ class ReplicaProgress:
         skipped: Collection[int],
         accepts_growth: bool,
     ) -> None:
-        """Read on from a state. The read points must have been taken before its places were checked."""
-        positions, known = self.positions_of(places), dict(enumerate(places))
+        """Read on from a state. The read points must have been taken before it was checked."""
+        positions, known = self.positions_of(saved), dict(enumerate(saved))
         self._tombstones = [
             needless_tombstones(known.get(at, NOTHING), point) for at, point in enumerate(points)
         ]
@@ -153,9 +156,9 @@ class ReplicaProgress:
         self.positions, self.applied = self.reader.positions, dict(enumerate(positions))
         self.count, self._change = count, None
 
-    def expect_load(self, places: Places) -> None:
+    def expect_load(self, saved: SnapshotPositions) -> None:
         """Note that the state may be that of a snapshot from now on [C1700]."""
-        self._change = self._now()._replace(ahead=dict(enumerate(self.positions_of(places))))
+        self._change = self._now()._replace(ahead=dict(enumerate(self.positions_of(saved))))
 
     def to_apply(self, step: Step) -> Iterator[MessageList]:
         """Yield a step's list, and publish its bookmark when the caller asks for the next.
@@ -237,17 +240,21 @@ class ReplicaProgress:
         """Return a position for each partition, as users get them."""
         return [position.of(self.origin(at)) for at, position in enumerate(positions)]
 
-    def places(self) -> tuple[SnapshotPosition, ...]:
+    def snapshot_positions(self) -> tuple[SnapshotPosition, ...]:
         """Return those for a snapshot of the state."""
-        return self._places(self.positions)
+        return self._for_snapshot(self.positions)
 
-    def applied_places(self) -> tuple[SnapshotPosition, ...]:
-        """Return the lowest places at which a snapshot has all that the state has."""
-        return self._places(self.applied.get(at, NOWHERE) for at in range(len(self.positions)))
+    def applied_positions(self) -> tuple[SnapshotPosition, ...]:
+        """Return the lowest positions at which a snapshot has all that the state has."""
+        return self._for_snapshot(
+            self.applied.get(at, NOWHERE) for at in range(len(self.positions))
+        )
 
-    def _places(self, positions: Iterable[Boundary]) -> tuple[SnapshotPosition, ...]:
+    def _for_snapshot(self, positions: Iterable[Boundary]) -> tuple[SnapshotPosition, ...]:
         removed, ends = dict(enumerate(self._tombstones)), self.with_origins(positions)
-        return tuple(place_of(end, removed.get(at, (0, 0))) for at, end in enumerate(ends))
+        return tuple(
+            snapshot_position_of(end, removed.get(at, (0, 0))) for at, end in enumerate(ends)
+        )
 
     # --- asking the leaders ---
 
@@ -256,17 +263,17 @@ class ReplicaProgress:
         self._created_ticks += [point.created_tick for point in points[len(self._created_ticks) :]]
         return points
 
-    async def verdict(self, number: int, place: SnapshotPosition) -> PositionVerdict:
+    async def verdict(self, number: int, saved_at: SnapshotPosition) -> PositionVerdict:
         """Ask whether a partition can continue a state. Raises: Unavailable, NotFound."""
-        position = position_of(place, number + self.layout.first_number)
-        needless = None if place == NOTHING else Boundary(*place.tombstones_end)
+        position = position_of(saved_at, number + self.layout.first_number)
+        needless = None if saved_at == NOTHING else Boundary(*saved_at.tombstones_end)
         state = StatePosition(position=position, origin=position.origin, tombstones_end=needless)
         (verdict,) = await verdicts(self.layout, self.layout.partitions[number], [state])
         return verdict
 
-    async def verdicts(self, places: Places) -> list[PositionVerdict]:
+    async def verdicts(self, saved: SnapshotPositions) -> list[PositionVerdict]:
         """Ask that of every partition."""
-        known, numbers = dict(enumerate(places)), range(len(self.layout.partitions))
+        known, numbers = dict(enumerate(saved)), range(len(self.layout.partitions))
         return await in_pool(
             lambda at: self.verdict(at, known.get(at, NOTHING)), numbers, REFRESHES_AT_ONCE
         )
@@ -286,7 +293,8 @@ class ReplicaProgress:
 
         async def check(numbered: tuple[int, Boundary]) -> None:
             number, position = numbered
-            if not (verdict := await self.verdict(number, place_of(position))).is_in_history:
+            verdict = await self.verdict(number, snapshot_position_of(position))
+            if not verdict.is_in_history:
                 error = error_of(verdict, self.layout.partitions[number])
                 raise InvalidRequest(str(error)) if verdict.fit is Fit.FOREIGN else error
 

@@ -21,7 +21,11 @@ from woodpecker.streaming.client.read.catching_up import may_be_cut_off
 from woodpecker.streaming.client.replicas.message_list import MessageList, describe_list
 from woodpecker.streaming.client.replicas.options import ReplicaOptions
 from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader, Step
-from woodpecker.streaming.client.replicas.progress import Awaited, Places, ReplicaProgress
+from woodpecker.streaming.client.replicas.progress import (
+    Awaited,
+    ReplicaProgress,
+    SnapshotPositions,
+)
 from woodpecker.streaming.client.replicas.reports import Reporter, node_name
 from woodpecker.streaming.client.replicas.saving import BUSY_STATE_S, Saver
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
@@ -257,7 +261,7 @@ class ChannelReplica(BaseReplica):
         self._check_can_save()
         return await self._scope.call(self._snapshot(), f"snapshot of {self._subject}")
 
-    async def _snapshot(self) -> list[Position]:
+    async def _snapshot(self) -> list[Boundary]:
         async with self._saving_lock:
             head = await self._saver.save_now()
         self._note_saved()
@@ -520,7 +524,9 @@ class _Parts:
         replica._phase = CATCHING_UP
         replica._wake()
 
-    async def fill(self, draft: Draft, newest: Places) -> tuple[Places, int] | None:
+    async def fill(
+        self, draft: Draft, newest: SnapshotPositions
+    ) -> tuple[SnapshotPositions, int] | None:
         replica, functions = self._replica, self._replica._functions
         function = functions.checkpoint or functions.save
         assert function is not None
@@ -531,20 +537,20 @@ class _Parts:
             return None
         try:
             replica._check_whole()
-            places, count = replica._progress.places(), replica._progress.count
-            if not covers(places, newest):
+            saved, count = replica._progress.snapshot_positions(), replica._progress.count
+            if not covers(saved, newest):
                 return None
             await draft.fill(functions.use_file, function)
         finally:
             replica._state_lock.release()
-        return places, count
+        return saved, count
 
     async def rest(self) -> None:
         async with self._replica._state_lock:
             pass
 
-    async def reach(self, places: Places) -> None:
-        ends = self._replica._progress.positions_of(places)
+    async def reach(self, saved: SnapshotPositions) -> None:
+        ends = self._replica._progress.positions_of(saved)
         await self._replica._reach(dict(enumerate(ends)), "snapshot")
 
     def report(self) -> ReplicaReport:

@@ -10,7 +10,7 @@ from woodpecker.errors import Conflict, Unavailable
 from woodpecker.log.replicas.transfer import Draft
 from woodpecker.log.rules.channel_snapshots import covers
 from woodpecker.streaming.client.replicas.options import ReplicaOptions
-from woodpecker.streaming.client.replicas.progress import Places, ReplicaProgress
+from woodpecker.streaming.client.replicas.progress import ReplicaProgress, SnapshotPositions
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.streaming.core.replicas.records import SnapshotHead
 from woodpecker.streaming.requests.replicas import (
@@ -95,8 +95,10 @@ class Schedule:
 class Saved(Protocol):
     """What ``Saver`` needs of a replica."""
 
-    async def fill(self, draft: Draft, newest: Places) -> tuple[Places, int] | None:
-        """Save the state, and return its places and count.
+    async def fill(
+        self, draft: Draft, newest: SnapshotPositions
+    ) -> tuple[SnapshotPositions, int] | None:
+        """Save the state, and return its positions and count.
 
         It returns None if the state is behind ``newest``, or stays busy for ``BUSY_STATE_S``.
         """
@@ -104,8 +106,8 @@ class Saved(Protocol):
     async def rest(self) -> None:
         """Wait until none of the user's functions runs."""
 
-    async def reach(self, places: Places) -> None:
-        """Wait until the state is at or beyond these places."""
+    async def reach(self, saved: SnapshotPositions) -> None:
+        """Wait until the state is at or beyond these positions."""
 
 
 class Saver:
@@ -153,7 +155,7 @@ class Saver:
                     await self._state.rest()
             except TimeoutError:
                 break
-            begun = await self._begin(self._progress.applied_places())
+            begun = await self._begin(self._progress.applied_positions())
             if begun.outcome == GRANTED:
                 if await self._save(begun) is not None:
                     return True
@@ -165,7 +167,7 @@ class Saver:
 
     async def save_now(self) -> SnapshotHead:
         """Return a listed snapshot that has all that the state had when the call began."""
-        needed = self._progress.applied_places()
+        needed = self._progress.applied_positions()
 
         def is_unusable() -> bool:
             # After a rollback, a newer program may have saved it.
@@ -183,7 +185,7 @@ class Saver:
                 await self._overtake(newest)
         raise Conflict(f"{self._state!r}: other replicas have kept saving first; try again")
 
-    async def _begin(self, applied: Places) -> SaveBegun:
+    async def _begin(self, applied: SnapshotPositions) -> SaveBegun:
         # A node that is behind only asks whether that snapshot still is the newest.
         known = 0 if self._newest is None or self._is_behind() else self._newest.number
         begun = await self._snapshots.begin_save(known, applied)
@@ -204,7 +206,7 @@ class Saver:
         if newest is None:
             return
         runtime, progress, schedule = self._runtime, self._progress, self.schedule
-        schedule.is_changed = not covers(newest.positions, progress.applied_places())
+        schedule.is_changed = not covers(newest.positions, progress.applied_positions())
         if before is None or before.token != newest.token or not schedule.is_changed:
             count = min(newest.messages, progress.count) if schedule.is_changed else progress.count
             # A node whose clock is ahead would otherwise save again at once.

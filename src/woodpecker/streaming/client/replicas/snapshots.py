@@ -11,7 +11,7 @@ from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.log.handle import environment_of, snapshot_log_of
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.replicas.guests import note_guest
-from woodpecker.log.replicas.places import LogPlace, Place
+from woodpecker.log.replicas.part_store import LogPartStore, PartStore
 from woodpecker.log.replicas.transfer import Draft, Fetched, Transfer
 from woodpecker.log.rules import snapshot_parts
 from woodpecker.log.rules.disk_space import snapshot_kind
@@ -22,9 +22,9 @@ from woodpecker.streaming.adoption import hand_over
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
-from woodpecker.streaming.client.replicas.member_place import MemberPlace
+from woodpecker.streaming.client.replicas.member_part_store import MemberPartStore
 from woodpecker.streaming.client.replicas.options import ReplicaOptions
-from woodpecker.streaming.client.replicas.progress import Places
+from woodpecker.streaming.client.replicas.progress import SnapshotPositions
 from woodpecker.streaming.client.replicas.reports import PARTING_S, node_name
 from woodpecker.streaming.core.replicas.adoption import owner_of
 from woodpecker.streaming.core.replicas.copies import followed_name
@@ -94,14 +94,14 @@ class Snapshots:
     async def _ask[Reply](self, request: Request[Reply], *, changes: bool = False) -> Reply:
         return await ask_coordinator(self._env, request, self._what, changes=changes)
 
-    def _place(self, name: str, folder: SnapshotFolder) -> Place:
+    def _part_store(self, name: str, folder: SnapshotFolder) -> PartStore:
         # A log in another store may have been restored under another name.
         if (log := self._log) is not None and (folder.store or self._is_own(folder)):
             env, run = environment_of(log), self._options.run
             kind = snapshot_kind(frees_messages=self._options.trim and not folder.store)
-            return LogPlace(env, log.name, log.log_id, folder.prefix, run, kind=kind)
+            return LogPartStore(env, log.name, log.log_id, folder.prefix, run, kind=kind)
         ref = self.ref
-        return MemberPlace(
+        return MemberPartStore(
             self._env, channel=ref.channel, vcid=ref.vcid, replica=name, is_whole=ref.is_whole,
             prefix=folder.prefix, log=folder.log,
         )  # fmt: skip
@@ -132,7 +132,7 @@ class Snapshots:
         await hand_over(snapshot_log_of(log), owner, blank, ask, self._options.run)
 
     async def begin_load(
-        self, name: str, skip: Sequence[int], until_us: int, until: Places
+        self, name: str, skip: Sequence[int], until_us: int, until: SnapshotPositions
     ) -> LoadBegun:
         """Find the newest snapshot of a name that fits, and hold it and all later messages."""
         if self.loading[0] != name:
@@ -166,8 +166,8 @@ class Snapshots:
         self, head: SnapshotHead, named: str, *, streams: bool
     ) -> AbstractAsyncContextManager[Fetched]:
         """Download a snapshot. See ``Transfer.fetch``."""
-        place = self._place(head.replica, head.folder)
-        return self.transfer.fetch(place, _contents(head), named, streams=streams)
+        part_store = self._part_store(head.replica, head.folder)
+        return self.transfer.fetch(part_store, _contents(head), named, streams=streams)
 
     async def report_damage(self, head: SnapshotHead, problem: str) -> None:
         """Have the next save replace a snapshot, if this user may."""
@@ -190,7 +190,7 @@ class Snapshots:
         """Have the channel keep its messages for this name. Raises: InvalidRequest."""
         await self._ask(RegisterReplica(replica=self.ref, keep=self._options.keep))
 
-    async def begin_save(self, known: int, applied: Places) -> SaveBegun:
+    async def begin_save(self, known: int, applied: SnapshotPositions) -> SaveBegun:
         """Ask for the saver's lease. The arguments are those of ``BeginSave``."""
         request = BeginSave(
             replica=self.ref, session=self.session, node=node_name(self._env),
@@ -208,7 +208,9 @@ class Snapshots:
         if self.saving is not None and self.saving.number == number:
             self.saving = None
 
-    async def store(self, lease: SaveBegun, draft: Draft, places: Places, count: int) -> SaveEnded:
+    async def store(
+        self, lease: SaveBegun, draft: Draft, saved: SnapshotPositions, count: int
+    ) -> SaveEnded:
         """Upload a snapshot, and ask the service to list it. Raises: Conflict: the lease has ended."""
 
         def name_of(counter: int) -> str:
@@ -220,13 +222,13 @@ class Snapshots:
         base = _contents(lease.base) if lease.base and is_usable else None
         if lease.folder.store:
             await self._options.run(self._note_guest(lease.folder, None))
-        contents = await draft.upload(self._place(self.ref.name, lease.folder), name_of, base)
+        contents = await draft.upload(self._part_store(self.ref.name, lease.folder), name_of, base)
         objects = [
             SnapshotObject(name=o.name, size=o.size_bytes, digest=o.digest)
             for o in contents.objects
         ]
         request = FinishSave(
-            replica=self.ref, number=lease.number, token=lease.token, positions=places,
+            replica=self.ref, number=lease.number, token=lease.token, positions=saved,
             messages=count, size=contents.size_bytes, form=contents.form,
             objects=objects, root=contents.root,
         )  # fmt: skip

@@ -20,7 +20,11 @@ from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.client.connection.failures import ForeignPosition, without_advice
 from woodpecker.streaming.client.replicas.options import ReplicaOptions, parse_resume, parse_until
 from woodpecker.streaming.client.replicas.ordered_reader import NOWHERE
-from woodpecker.streaming.client.replicas.progress import Places, ReplicaProgress, place_of
+from woodpecker.streaming.client.replicas.progress import (
+    ReplicaProgress,
+    SnapshotPositions,
+    snapshot_position_of,
+)
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.streaming.core.bookmarks import Bookmark
 from woodpecker.streaming.core.read.replica_order import End
@@ -58,7 +62,7 @@ class Gap(NamedTuple):
     """
 
     error: OutOfRange
-    floor: Places = ()
+    floor: SnapshotPositions = ()
 
 
 class Starter:
@@ -83,9 +87,9 @@ class Starter:
         self._until = (
             None if options.until is None else parse_until(options.until, runtime.now_us())
         )
-        self._until_places: Places = ()
+        self._until_positions: SnapshotPositions = ()
         self._ends: list[End] | None = None
-        self._began_at: Places = ()
+        self._began_at: SnapshotPositions = ()
         self._reloaded: str | None = None  # the token of the snapshot that closed the last gap
         self._skip: dict[str, list[int]] = {}  # by name
         self._faults: dict[str, bool] = {}  # whether each is damage
@@ -95,8 +99,8 @@ class Starter:
         """Begin for the first time."""
         await self._progress.read_points()
         if isinstance(self._until, Bookmark):
-            self._until_places = await self._places_in(self._until, "until")
-            ends = self._progress.positions_of(self._until_places)
+            self._until_positions = await self._positions_in(self._until, "until")
+            ends = self._progress.positions_of(self._until_positions)
             await self._progress.check_history(enumerate(ends))
         await self._patiently(PATIENCE_MS, None)
 
@@ -141,27 +145,31 @@ class Starter:
                 await retries.back_off(away)
 
     def _begin(
-        self, places: Places, count: int, points: Sequence[ReadPoint], head: SnapshotHead | None
+        self,
+        saved: SnapshotPositions,
+        count: int,
+        points: Sequence[ReadPoint],
+        head: SnapshotHead | None,
     ) -> None:
         if isinstance(self._until, Bookmark):
-            self._ends = [End(end) for end in self._progress.positions_of(self._until_places)]
+            self._ends = [End(end) for end in self._progress.positions_of(self._until_positions)]
         elif self._until is not None:
             self._ends = [End(point.position.before(), self._until) for point in points]
         self._progress.begin_at(
-            places, count, points, self._ends,
+            saved, count, points, self._ends,
             skipped=self._options.skip_barriers, accepts_growth=self._options.accept_growth,
         )  # fmt: skip
         own = head if head and head.replica == self._snapshots.ref.name else None
-        self._began_at = places
-        self._state.begin(own, is_from_elsewhere=own is None and bool(places))
+        self._began_at = saved
+        self._state.begin(own, is_from_elsewhere=own is None and bool(saved))
 
     # --- continuing a state ---
 
-    async def _places_in(self, bookmark: Bookmark, option: str) -> Places:
+    async def _positions_in(self, bookmark: Bookmark, option: str) -> SnapshotPositions:
         layout = self._progress.layout
         found = {
-            (position.partition or 0) - layout.first_number: place_of(position, tombstones)
-            for position, tombstones in zip(bookmark.positions, bookmark.tombstones, strict=True)
+            (at.partition or 0) - layout.first_number: snapshot_position_of(at, tombstones)
+            for at, tombstones in zip(bookmark.positions, bookmark.tombstones, strict=True)
         }
         # The bookmark of a whole channel also says where one of its partitions ends.
         if option == "until" and not layout.is_whole and 0 in found:
@@ -181,29 +189,29 @@ class Starter:
                 "ran, so the state may or may not have its next messages. Start with an empty "
                 "state, and let apply store messages.bookmark together with its changes"
             )
-        places = await self._places_in(self._resume, "resume")
-        error = self._progress.gap_in(await self._progress.verdicts(places))
+        saved = await self._positions_in(self._resume, "resume")
+        error = self._progress.gap_in(await self._progress.verdicts(saved))
         if isinstance(error, ForeignPosition):
             # A snapshot would overwrite a state that may be the only copy of something else.
             raise InvalidRequest(
                 f"{self._state!r}: resume= is the bookmark of another channel, or of a deleted one "
                 "with this name. Open that channel, or empty your state and pass resume=None"
             )
-        if error is None and len(places) > len(points):
+        if error is None and len(saved) > len(points):
             text = (
-                f"it has {len(places)} partitions, and the channel was restored with {len(points)}"
+                f"it has {len(saved)} partitions, and the channel was restored with {len(points)}"
             )
             error = OutOfRange(text)
         if error is not None:
             return Gap(OutOfRange(f"resume=: {without_advice(error)}", earliest=error.earliest))
-        self._begin(places, self._resume.messages, points, None)
+        self._begin(saved, self._resume.messages, points, None)
         return None
 
     async def _try_own(self, points: Sequence[ReadPoint], error: OutOfRange) -> Gap | None:
         """Continue a running replica's state if a restore has cut off none of its messages."""
         progress = self._progress
-        places, applied = progress.places(), progress.applied_places()
-        now, before = await progress.verdicts(places), await progress.verdicts(applied)
+        saved, applied = progress.snapshot_positions(), progress.applied_positions()
+        now, before = await progress.verdicts(saved), await progress.verdicts(applied)
         if all(verdict.is_in_history for verdict in now):
             return Gap(error, applied)
         self._reloaded = None
@@ -212,8 +220,8 @@ class Starter:
         if any(Fit.CONTINUES not in (a.fit, b.fit) for a, b in zip(now, before, strict=False)):
             return Gap(error, applied)
         kept = [
-            place if verdict.fit is Fit.CONTINUES else earlier
-            for place, earlier, verdict in zip(places, applied, now, strict=False)
+            saved_at if verdict.fit is Fit.CONTINUES else earlier
+            for saved_at, earlier, verdict in zip(saved, applied, now, strict=False)
         ]
         self._begin(kept, progress.count, points, None)
         return None
@@ -249,7 +257,7 @@ class Starter:
         skip = self._skip.setdefault(name, [])
         give_up_ms = self._runtime.monotonic_ms() + PATIENCE_MS
         while True:
-            begun = await self._snapshots.begin_load(name, [*skip], until_us, self._until_places)
+            begun = await self._snapshots.begin_load(name, [*skip], until_us, self._until_positions)
             for fault in begun.faults:
                 self._note_fault(name, fault)
             if (head := begun.head) is None:

@@ -109,7 +109,7 @@ def misplaced(fold: Fold, vcid: int, history: History, conditions: Conditions) -
         max(conditions.seqs) >= fold.next_seq
         and any(
             own == vcid and term >= first_term and (seq, index) > (fold.next_seq, 0)
-            for seq, index, term, own in _places(conditions)
+            for seq, index, term, own in _boundaries(conditions)
         )
     ):
         text = (
@@ -162,7 +162,7 @@ def judge_calls(
             conditions.firsts,
             conditions.counts,
             _reads(conditions),
-            _places(conditions),
+            _boundaries(conditions),
             strict=True,
         )
     ):
@@ -220,7 +220,7 @@ def _first_term(history: History) -> int:
     return max((fork.next_term for fork in history.forks), default=0)
 
 
-def _places(conditions: Conditions) -> Iterator[tuple[int, int, int, int]]:
+def _boundaries(conditions: Conditions) -> Iterator[tuple[int, int, int, int]]:
     columns = conditions.seqs, conditions.indexes, conditions.terms, conditions.vcids
     return zip(*columns, strict=True)
 

@@ -1,4 +1,4 @@
-"""The port for the place of a replica's objects, and its adapter for a user's log."""
+"""The port that stores the parts of a replica's snapshots, and its adapter for a user's log."""
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
@@ -27,7 +27,7 @@ class Need(NamedTuple):
     whole_bytes: int
 
 
-class Place(Protocol):
+class PartStore(Protocol):
     """Holds the objects of one replica under relative names. Every method can raise Unavailable."""
 
     async def put(self, name: str, data: bytes, need: Need) -> None:
@@ -63,7 +63,7 @@ async def check_room(env: Environment, manifest: Manifest, need: Need, kind: Cop
         )
 
 
-class LogPlace:
+class LogPartStore:
     """The objects of a log whose names begin with ``prefix``. Raises: NotFound: it was deleted.
 
     Args:

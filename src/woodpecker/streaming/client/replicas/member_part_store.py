@@ -1,4 +1,4 @@
-"""The place of a replica's objects in the service's store, which it reaches through any member."""
+"""Keeps the parts of a replica's snapshots in the service's store, through any member."""
 
 import asyncio
 from collections import Counter
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.errors import Closed, NotWritten, Unavailable
-from woodpecker.log.replicas.places import Need
+from woodpecker.log.replicas.part_store import Need
 from woodpecker.log.replicas.uploading import WRITES_AT_ONCE
 from woodpecker.streaming.client.connection.failures import HANDLED, as_error
 from woodpecker.streaming.client.environment import Environment
@@ -23,7 +23,7 @@ SHUNNED_MS = 10_000
 LONGEST_QUOTA_PAUSE_MS = 10_000  # the quota may be raised meanwhile
 
 
-class MemberPlace:
+class MemberPartStore:
     """Spreads the requests over the members that lead logs, and goes on when one of them fails.
 
     A request is given up once none has succeeded for the client's ``timeout_s``.
