@@ -97,7 +97,7 @@ def test_every_command_refuses_until_the_repair(store, is_sealed):
     ):
         assert "woodpecker repair" in store.fails(CORRUPT, *command.split())
     assert "woodpecker repair" in store("doctor").stdout
-    assert "later users" in store("repair").stdout
+    assert "users, keys, grants" in store("repair").stdout
     assert store.data() == before
     store.repaired()
     assert store.write(b"c") == range(2, 3)

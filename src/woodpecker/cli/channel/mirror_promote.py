@@ -27,7 +27,7 @@ def promote_topics(options: CheckOptions, *, force: bool) -> None:
     verdicts: list[Readiness] = []
 
     def show(promoted: list[Promoted]) -> None:
-        late = Readiness(remarks=promotion.late_beginnings(promoted))
+        late = Readiness(remarks=promotion.remarks_on(promoted))
         verdict = joined([*verdicts, late], options.allowed if verdicts else ())
         if options.session.is_json:
             print_json({"topics": promoted, "forced": force, **as_json(verdict)})

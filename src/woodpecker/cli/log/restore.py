@@ -138,6 +138,7 @@ async def _restore_parts(
     from woodpecker.tools.backup.choosing import backup_with
     from woodpecker.tools.backup.parts import restore_parts
     from woodpecker.tools.backup.sources import open_directory
+    from woodpecker.tools.copies import Copy, left_behind
 
     result: dict[str, Any] = {"backup": None, "logs": {}, "channels": {}}
 
@@ -165,6 +166,8 @@ async def _restore_parts(
             if session.is_json and (result["logs"] or result["channels"]):
                 print_json(result)
     if not session.is_json:
+        for text in left_behind(Copy.CHANNEL) if parts.channels else ():
+            print(f"not restored: {text}")
         print(f"restored from {source.where}")
 
 

@@ -7,6 +7,7 @@ from woodpecker.kafka.topics.topic_settings import MAX_BYTES, SETTINGS, Setting,
 from woodpecker.kafka.topics.values import Topic
 from woodpecker.kafka.wire.topics_api import SettingResponse
 from woodpecker.streaming.core.channels.topic_attributes import RETENTION
+from woodpecker.streaming.core.mirror.source import HAS_GROWN
 
 # Kafka's numbers for where a value comes from.
 OF_TOPIC, OF_CLUSTER, OF_BROKER, DEFAULT, OF_GROUP = 1, 3, 4, 5, 8
@@ -43,4 +44,14 @@ def described_topic(broker: BrokerSettings, topic: Topic) -> list[SettingRespons
         is_inherited = setting.name == MAX_BYTES and setting.config_source == DEFAULT
         if is_inherited and setting.value != str(broker.batch_max_bytes):
             setting.value, setting.config_source = str(broker.batch_max_bytes), OF_BROKER
+    if topic.has_grown:
+        shown.append(
+            SettingResponse(
+                name=HAS_GROWN,
+                value="true",
+                read_only=True,
+                config_source=DEFAULT,
+                config_type=Type.BOOLEAN,
+            )
+        )
     return shown

@@ -49,6 +49,7 @@ class Topic:
         inherited_retention_ms: The cluster's default, if the topic follows it.
         replication_factor: The factor that it has declared (``topics/replicas.py``).
         awaits_offsets: It is a mirror whose groups have not been copied yet.
+        has_grown: Partitions were added to it, or to the topic that it is a copy of.
     """
 
     name: str
@@ -58,6 +59,7 @@ class Topic:
     inherited_retention_ms: str | None = None
     replication_factor: int = 1
     awaits_offsets: bool = False
+    has_grown: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

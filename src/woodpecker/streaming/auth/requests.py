@@ -24,7 +24,7 @@ from woodpecker.streaming.core.channels.modes import asked_mode
 from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX, POLICY, PREFIX
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.cluster.load_reports import HotPartition
-from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
+from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX, WITHOUT_CUTS
 from woodpecker.streaming.core.queues.dead_letters import named_channels
 from woodpecker.streaming.core.records import topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -94,6 +94,7 @@ def without_settings(channel: requests.Channel, *, may_write: bool = False) -> r
     if may_write and policy_of(channel.attributes).compact:
         names = (PREFIX + POLICY, ACTIVE_PREFIX + POLICY)
         shown += [attribute for attribute in channel.attributes if attribute[0] in names]
+    shown += [attribute for attribute in channel.attributes if attribute == WITHOUT_CUTS]
     return replace(
         channel,
         retention_age_s=None,

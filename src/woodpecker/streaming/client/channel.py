@@ -393,6 +393,7 @@ class Channel(ChannelAdmin):
             skip_barriers: The ids of barriers to leave out, after an error has named them.
             accept_growth: Let the replica of one partition continue when partitions are added,
                 although keys then move to and from it. Otherwise it ends with ``InvalidRequest``.
+                A replica of a mirror whose source has grown needs this too.
         Raises:
             InvalidRequest: An argument is invalid, a permission is missing, or snapshots need an
                 upgrade of the cluster.

@@ -5,12 +5,12 @@ from weakref import WeakValueDictionary
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.log.formats.records import digest_of
-from woodpecker.log.storage.creating import ensure_object
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.backup.topic_notes import NoteKey, content_of
 from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.stamps import in_time
 from woodpecker.streaming.metadata.topic_notes import NOTES_AT_ONCE, list_notes
 
@@ -20,9 +20,8 @@ class TopicNotes:
 
     def __init__(self, context: CoordinatorContext, catalog: ChannelCatalog) -> None:
         self._records = context.records
-        self._runtime = context.runtime
         self._stamps = context.stamps
-        self._objects = context.stamps.objects
+        self._bucket = ServiceNotes(context.records, context.stamps, context.runtime)
         self._epoch = context.epoch
         self._catalog = catalog
         self._notes: dict[int, set[NoteKey]] = {}
@@ -66,7 +65,7 @@ class TopicNotes:
             raise
 
     async def _list(self) -> None:
-        listed = await list_notes(self._objects)
+        listed = await list_notes(self._stamps)
         # This proves that none of the notes is a successor's.
         await self._catalog.confirm_all("")
         for vcid, keys in listed.items():
@@ -103,7 +102,7 @@ class TopicNotes:
             # A write that fails may still arrive, so its number is taken, but its content is due.
             notes.add(unsure := key._replace(digest=""))
             self._changed[vcid] = name
-            await ensure_object(self._objects, self._runtime, key.path, content)
+            await self._bucket.note_topic(key.path, content)
             notes.discard(unsure)
             notes.add(key)
 
@@ -115,7 +114,7 @@ class TopicNotes:
 
     async def _delete(self, keys: list[NoteKey]) -> None:
         if paths := [key.path for key in keys if key.digest]:
-            await self._objects.delete(paths)
+            await self._stamps.objects.delete(paths)
         for key in keys:
             self._notes[key.vcid].discard(key)
             if not self._notes[key.vcid]:

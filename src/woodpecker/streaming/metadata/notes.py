@@ -154,6 +154,10 @@ class ServiceNotes:
         keys = [f"{notes.PROTECTED}{vcid}" for vcid in vcids]
         await in_pool(self._create, keys, NOTES_AT_ONCE)
 
+    async def note_topic(self, key: str, record: bytes) -> None:
+        """Store a note of a topic's record [C1401]."""
+        await self._create(key, record)
+
     async def forget_protected(self, vcid: int) -> None:
         """Delete the note that a topic is protected."""
         await self.stamps.objects.delete([f"{notes.PROTECTED}{vcid}"])

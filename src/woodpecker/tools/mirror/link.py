@@ -31,6 +31,7 @@ from woodpecker.streaming.core.mirror.source import (
     ADDED,
     OFFSETS_PENDING,
     SERVERS,
+    WITHOUT_CUTS,
     MirrorSource,
     former_source_of,
     source_of,
@@ -111,17 +112,18 @@ class Link:
     ) -> Channel:
         """Create a topic's copy, or give it the source's partitions, settings and address."""
         count, servers = len(topic.partitions), self.source.servers
+        marks = (WITHOUT_CUTS,) if settings.has_grown else ()
         if here is None:
             await self.check_mode(settings)
             new = create_request(
                 topic.name, count, settings.values, topic.replication_factor, self.runtime.token()
             )
-            new = replace(new, attributes=(*new.attributes, OFFSETS_PENDING))
+            new = replace(new, attributes=(*new.attributes, *marks, OFFSETS_PENDING))
             return await self.mirrors.create(new, MirrorSource(servers=servers, topic_id=topic.id))
         changed = changes(settings_of(here.attributes, here.retention_age_s), settings.values)
         request = change_request(topic.name, changed)
-        if (SERVERS, servers) not in here.attributes:
-            request = replace(request, attributes=(*request.attributes, (SERVERS, servers)))
+        if lacking := [one for one in ((SERVERS, servers), *marks) if one not in here.attributes]:
+            request = replace(request, attributes=(*request.attributes, *lacking))
         if count > here.partitions:
             # The source has grown already, so a refusal would only stop the copy.
             request = replace(request, partitions=count, force=True)

@@ -12,6 +12,7 @@ from woodpecker.streaming.core.mirror.health import STOPPED
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import ChangeChannel, Channel
 from woodpecker.streaming.requests.mirror import CopiedRange
+from woodpecker.tools.copies import Copy, left_behind
 from woodpecker.tools.mirror.acls import AclCopier
 from woodpecker.tools.mirror.core import findings as kinds
 from woodpecker.tools.mirror.core.facts import Stage
@@ -32,15 +33,16 @@ class Promoted:
     starts: Sequence[int]
 
 
-def late_beginnings(promoted: Sequence[Promoted]) -> list[str]:
-    """Say which topics cannot rebuild a replica's state [C1400]."""
+def remarks_on(promoted: Sequence[Promoted]) -> list[str]:
+    """Say what stays in the source, and which topics cannot rebuild a replica's state [C1400]."""
+    lacking = [f"a mirror does not copy {text}" for text in left_behind(Copy.PROMOTION)]
     names = [topic.topic for topic in promoted if any(topic.starts)]
     text = (
         f"the first messages of {first_few(names)} were removed in the source, and a mirror copies "
         "no snapshots. A replica is refused here unless it has a snapshot in this service. To move "
         "a replica's state too, restore the channel from a backup of the source"
     )
-    return [text] if names else []
+    return [text] * bool(names) + lacking * bool(promoted)
 
 
 async def promote(

@@ -119,11 +119,11 @@ class BroadcastRecovery:
             if origin is None or not is_wanted(origin.id) or vcid not in self._by_vcid:
                 continue
             copy = BroadcastCopy(id=origin.id, key=origin.key or "", partitions=origin.partitions)
-            copy = replace(copy, remember_s=remember_s_in(properties))
+            kind = entry.types[0] if entry.types else ""
+            copy = replace(copy, type=kind, remember_s=remember_s_in(properties))
             if origin.id >= self._floor:
-                kind = entry.types[0] if entry.types else ""
                 payload = bytes(entry.payloads[0])
-                copy = replace(copy, payload=payload, type=kind, properties=properties[1:])
+                copy = replace(copy, payload=payload, properties=properties[1:])
             if self._copies.setdefault(origin.id, copy).key == copy.key:
                 seen = Sighting(vcid, entry.seq, entry.tick, entry.term)
                 self._seen[origin.id][vcid] = seen, origin.partitions
@@ -226,4 +226,6 @@ class BroadcastRecovery:
 
     async def _recovered_before(self, shown: str) -> BroadcastRecord | None:
         found = (await self._records.load(codec.BROADCAST_KEYS.key(rules.key_for(shown)))).record
-        return found and (await self._records.load(codec.broadcast(found.id))).record
+        return (
+            None if found is None else (await self._records.load(codec.broadcast(found.id))).record
+        )

@@ -270,7 +270,7 @@ async def _add_channels(survey: Survey, stamps: Stamps) -> None:
     is_old = bool(await stamps.find_problem())
     known = {record.vcid for record in survey.before.values()}
     wanted = found.keys() if is_old else found.keys() - known
-    noted = await read_notes(stamps.objects, wanted) if wanted else []
+    noted = await read_notes(stamps, wanted) if wanted else []
     records = with_notes(survey.before, noted, found, stamps.number)
     after = recovering.recovered(records, found, is_gone)
     unknown = found.keys() - known - {record.vcid for _, record in noted}

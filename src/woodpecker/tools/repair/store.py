@@ -18,6 +18,7 @@ from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.upkeep.retention import drop_trimmed
 from woodpecker.log.upkeep.sealing import seal_log
 from woodpecker.tools.backup.core import relinking
+from woodpecker.tools.copies import Copy, left_behind
 from woodpecker.tools.repair.adopting import (
     adopt,
     check_endpoints,
@@ -48,7 +49,7 @@ from woodpecker.tools.repair.service import plan_service, repair_service, stop_s
 
 TRIES = 4
 UNKNOWN = (
-    "later users, keys, grants and quotas. They are gone, so add them again",
+    *left_behind(Copy.REPAIR),
     "options that version 0.4.0 or older changed, or that were changed while the bucket was down",
     "later positions of cursors. Readers may repeat entries, and new cursors are gone",
     "unsealed entries in another machine's buffer",

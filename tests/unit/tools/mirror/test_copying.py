@@ -246,7 +246,7 @@ async def test_a_replica_is_refused_by_a_copy_that_began_late(start, has_cut, mo
             await pair.there.produce(topic, batch(b"2"))
         await trim(pair, start)
         await pair.copy()
-        (note,) = promotion.late_beginnings(await pair.promote())
+        note, *_ = promotion.remarks_on(await pair.promote())
         assert "first messages of t were removed" in note
         late, whole = [await pair.target.native.open_channel(name) for name in ("t", "whole")]
         with pytest.raises(OutOfRange, match="first messages"):

@@ -27,6 +27,7 @@ from woodpecker.streaming.client.replicas.progress import (
 )
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.streaming.core.bookmarks import Bookmark
+from woodpecker.streaming.core.mirror.source import WITHOUT_CUTS
 from woodpecker.streaming.core.read.replica_order import End
 from woodpecker.streaming.core.replicas.records import FILES, SnapshotHead
 from woodpecker.streaming.requests import ReadPoint
@@ -98,6 +99,15 @@ class Starter:
     async def start(self) -> None:
         """Begin for the first time."""
         await self._progress.read_points()
+        if (
+            WITHOUT_CUTS in self._progress.layout.first.attributes
+            and not self._options.accept_growth
+        ):
+            raise InvalidRequest(
+                f"{self._state!r} could apply a key's messages out of order, because a mirror has "
+                "copied the channel, but not where partitions were added to it. Restore the channel "
+                "from a backup of its source, or pass accept_growth=True if that order does not matter"
+            )
         if isinstance(self._until, Bookmark):
             self._until_positions = await self._positions_in(self._until, "until")
             ends = self._progress.positions_of(self._until_positions)

@@ -172,6 +172,8 @@ def add_partition(
         fold.mirrors[vcid] = source.mirrors.get(old, LastCopy())
     elif former_source_of(topic.attributes) is not None and old in source.promotions:
         fold.promotions[vcid] = source.promotions[old]
+        if old in source.promoted_copies:
+            fold.promoted_copies[vcid] = source.promoted_copies[old]
 
 
 def add_holds(

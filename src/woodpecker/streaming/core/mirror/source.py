@@ -24,6 +24,11 @@ ADDED = ("woodpecker.mirror.added", "after the mirror was created")
 # [C1102] A copier creates a topic with this attribute, and removes it once it has copied all groups.
 # Until then, a consumer that finds no offset must wait, because a reset might skip messages.
 OFFSETS_PENDING = ("woodpecker.mirror.offsets", "not copied yet")
+# [C1405] Kafka's protocol cannot say where added partitions have cut a topic. A Woodpecker shows
+# this read-only setting for a topic that has grown, and the copier then gives the copy the
+# attribute. No replica of it starts unless it accepts that a moved key's messages have no order.
+HAS_GROWN = "woodpecker.has.grown"
+WITHOUT_CUTS = ("woodpecker.cuts", "not copied")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,6 +1,6 @@
 """Chooses the settings that a mirrored topic gets."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.kafka.topics.topic_settings import (
@@ -26,6 +26,7 @@ from woodpecker.streaming.core.channels.topic_policy import (
     MAX_LAG,
     RETENTION_BYTES,
 )
+from woodpecker.streaming.core.mirror.source import HAS_GROWN
 
 OF_TOPIC = 1  # the source of a value that was set on the topic itself
 # Kafka writes "no limit" as the largest number for these, and Redpanda may write it as -1.
@@ -38,6 +39,7 @@ class CopiedSettings:
 
     values: Mapping[str, str]
     remarks: tuple[str, ...] = ()
+    has_grown: bool = False
 
     @property
     def tombstones_kept_ms(self) -> int | None:
@@ -50,7 +52,7 @@ class CopiedSettings:
         return int(self.values.get(DELETE_RETENTION) or SETTINGS[DELETE_RETENTION].default or 0)
 
 
-def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
+def copied_settings(described: Sequence[SettingResponse]) -> CopiedSettings:
     """Keep the topic's own settings, and those inherited ones that are valid and effective here."""
     values, fallbacks, remarks = dict[str, str](), dict[str, str](), list[str]()
     overrides = dict[str, str]()
@@ -84,7 +86,8 @@ def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
             values[setting.name] = value
     values = fallbacks | values | overrides
     remarks += [f"{name}={values[name]}: {why}" for name, why in caveats(values, values).items()]
-    return CopiedSettings(values, tuple(remarks))
+    has_grown = any(setting.name == HAS_GROWN for setting in described)
+    return CopiedSettings(values, tuple(remarks), has_grown)
 
 
 def without_mode(settings: CopiedSettings) -> CopiedSettings:
@@ -93,7 +96,7 @@ def without_mode(settings: CopiedSettings) -> CopiedSettings:
         return settings
     values = {name: value for name, value in settings.values.items() if name != MODE}
     remark = f"{MODE}={settings.values[MODE]} is not copied, because of --no-modes"
-    return CopiedSettings(values, (*settings.remarks, remark))
+    return CopiedSettings(values, (*settings.remarks, remark), settings.has_grown)
 
 
 def changes(stored: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str | None]:
