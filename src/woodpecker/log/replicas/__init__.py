@@ -7,7 +7,7 @@ A channel's replica moves its snapshots with ``transfer.py``:
 
 1. ``save`` or ``checkpoint`` writes into a workspace of ``folder.py``. Only that pauses the replica.
 2. ``uploading.py`` checks the base, hashes the files in threads, and packs the new parts into objects
-   by the rules of ``log/rules/snapshot_parts.py``. They go to a place (``places.py``): a user's log,
+   by the rules of ``log/rules/snapshot_parts.py``. They go to ``part_store.py``: a user's log,
    or ``streaming/client/replicas/member_part_store.py``, which ``streaming/node/parts.py`` serves.
 3. To load, ``reading.py`` verifies the index. ``downloading.py`` copies the parts that the folder
    still has, and fetches the others. A ``load`` in a thread reads while they arrive. One on the event
