@@ -239,7 +239,9 @@ async def test_each_removal_treats_each_holder_as_the_table_says(removal, remove
 
 # --- nothing is missing from the table ---
 
-REMOVING_CALLS = re.compile(r"starts\.move|delete_below|remove_unheld|Replacement|Delete")
+REMOVING_CALLS = re.compile(
+    r"starts\.move|delete_below|remove_unheld|follow_source|Replacement|Delete"
+)
 # The files that make such calls, with the rows that they carry out or why they need none.
 REMOVING_FILES = {
     "kafka/backend/partition.py": [Removal.DELETE_RECORDS],

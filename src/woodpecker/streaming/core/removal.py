@@ -138,12 +138,14 @@ class UnfinishedRemoval(Struct, frozen=True):
         end: the position or the offset below which all should go.
         replica: the name of the replica that trims.
         groups: where Kafka's groups stood at the last attempt.
+        is_held: a holder has stopped that attempt.
     """
 
     removal: Removal
     end: Position | int
     replica: str = ""
     groups: tuple[MessageHold, ...] = ()
+    is_held: bool = False
 
 
 def limit_of(

@@ -97,7 +97,7 @@ async def remove_unheld(leader: PchannelLeader, vcid: int, wanted: UnfinishedRem
         if isinstance(wanted.end, Position):
             rest = await _trim_for_replica(leader, vcid, wanted, wanted.end)
         else:
-            rest = None if await _follow_source(leader, vcid, wanted.end) else wanted
+            rest = None if await _cut_mirror(leader, vcid, wanted.end) else wanted
     except Refused as error:
         # Somebody has begun to need these messages meanwhile.
         if error.refusal.kind is not ErrorCode.CONDITION:
@@ -107,7 +107,18 @@ async def remove_unheld(leader: PchannelLeader, vcid: int, wanted: UnfinishedRem
         if rest is None:
             del unfinished[vcid]
         else:
-            unfinished[vcid] = rest
+            unfinished[vcid] = structs.replace(rest, is_held=True)
+
+
+async def follow_source(leader: PchannelLeader, vcid: int, start: int) -> None:
+    """Move a mirror's start towards that of its source, as ``remove_unheld`` does."""
+    earlier = leader.starts.unfinished.get(vcid)
+    if earlier is not None and earlier.is_held and earlier.removal is Removal.MIRROR:
+        # Finding the holder's offset needs reads, which must not slow every copy.
+        if earlier.end != start:
+            leader.starts.unfinished[vcid] = structs.replace(earlier, end=start)
+    else:
+        await remove_unheld(leader, vcid, UnfinishedRemoval(Removal.MIRROR, start))
 
 
 async def resume_removals(leader: PchannelLeader) -> None:
@@ -147,8 +158,8 @@ async def _trim_for_replica(
     return structs.replace(wanted, groups=tuple(groups)) if end < own else None
 
 
-async def _follow_source(leader: PchannelLeader, vcid: int, start: int) -> bool:
-    """Move a mirror's start towards that of its source [C194], and return whether that is done."""
+async def _cut_mirror(leader: PchannelLeader, vcid: int, start: int) -> bool:
+    """Remove what a mirror's source has removed [C194], and return whether that is done."""
     if vcid not in leader.sequencer.fold.mirrors:
         return True
     removal, offset = Removal.MIRROR, start

@@ -38,11 +38,10 @@ from woodpecker.streaming.core.mirror.rules import (
 )
 from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.removal import Removal, UnfinishedRemoval
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.write.admission import PRESSED_MS, SPARED_SHARE, ceded, gone
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
-from woodpecker.streaming.node.holders import remove_unheld
+from woodpecker.streaming.node.holders import follow_source
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.requests import Done
@@ -177,7 +176,7 @@ class PartitionRequests:
         start = min(copied.start, copied.end)
         if start > leader.starts.sequenced(vcid).offset:
             await leader.settled()
-            await remove_unheld(leader, vcid, UnfinishedRemoval(Removal.MIRROR, start))
+            await follow_source(leader, vcid, start)
 
     def _store_health(self, copied: CopiedRange) -> None:
         if copied.complete_ms > 0:
