@@ -174,6 +174,6 @@ async def test_each_program_works_with_a_key_of_the_table_and_without_the_store(
         async with rows.replica(applied.extend, **loading, load_in_thread=True):
             assert [message.payload for message in applied] == [b"row", b"schema"]
             assert loaded == [state]
-        with pytest.raises(wp.InvalidRequest, match="grant node manage"):
+        with pytest.raises(wp.InvalidRequest, match="grant node save"):
             await rows.replica(len, **loading, **saving)
         await owner.delete_channel("rows")

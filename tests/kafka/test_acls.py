@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 import pytest
-from tests.integration.access.access_kit import TOPIC, Secured
+from tests.integration.access.access_kit import TOPIC, Secured, commit
 from tests.integration.access.test_permissions import error_codes
 from tests.kafka import acl_table as table
 from tests.kafka.conftest import CACHE
@@ -152,6 +152,8 @@ async def test_the_console_takes_passwords_and_enforces_acls(secured, woodpecker
         for name in ("mail", "hidden"):
             async with (await client.open_channel("shop")).subscribe(name):
                 pass
+    async with woodpecker.connect(*woodpecker.admin) as admin:
+        assert await commit(admin, "mail", "shop") == Error.NONE
     await woodpecker.add_users(
         {
             "ann": f"allow read topic *; deny all topic {TOPIC}; allow alter cluster; allow describe group mail",

@@ -40,7 +40,7 @@ JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx128m")
 MUTANT = flag("--mutant", None, "plant this bug of the simulators in the members")
 GRANTS = {
     "shop": [Grant(right=one, names="*") for one in (Right.READ, Right.WRITE, Right.MANAGE)],
-    "worker": [Grant(right=Right.READ, names=f"{JOBS}*")],
+    "worker": [Grant(right=Right.READ, names=f"{JOBS}*"), Grant(right=Right.USE, names="*")],
 }
 
 
@@ -243,7 +243,7 @@ async def queues(
 async def _load_of_users(
     run: Run, cluster: Cluster, workers: int, jars: Path | None, *, is_ordered: bool
 ) -> Load:
-    """Return a load whose workers may only read the queue."""
+    """Return a load whose workers may only read the channel and use its queue."""
     async with wp.connect(cluster.store, background=False) as store:
         shop, key = [
             await access_of(store).add_key(user, grants=grants, with_key=True)

@@ -23,7 +23,7 @@ from woodpecker.streaming import frames, requests
 from woodpecker.streaming.auth.authorizer import INSIDE, Principal
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.core.access import users
-from woodpecker.streaming.core.access.grants import Who
+from woodpecker.streaming.core.access.grants import Grant, Right, Who
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.txn.participant import closed_number
 from woodpecker.streaming.metadata.access import AccessRecords
@@ -304,6 +304,29 @@ def test_the_holder_checks_the_callers_user_and_host():
             with pytest.raises(InvalidRequest, match="ann may not"):
                 await attempt()
         assert await read(allowed) == [b"x"]
+
+    run_cluster(scenario)
+
+
+def test_a_subscription_keeps_its_owner_in_a_child():
+    async def scenario(cluster):
+        access, reading = (
+            AccessRecords(cluster.records, cluster.town.runtime),
+            [Grant(right=Right.READ)],
+        )
+        for user in ("ann", "bob"):
+            await access.add_key(user, grants=reading, with_key=False)
+        ann, bob = [
+            (await old_handles(cluster, Principal(who=Who(user=user))))[2]
+            for user in ("ann", "bob")
+        ]
+        async with ann.subscribe("mail"), ann.subscribe("jobs", shared=True):
+            pass
+        await split_twice(cluster)
+        for name in ("mail", "jobs"):
+            with pytest.raises(InvalidRequest, match="belongs to another user"):
+                await bob.reset_subscription(name, "latest")
+            await ann.delete_subscription(name)
 
     run_cluster(scenario)
 

@@ -22,7 +22,6 @@ from woodpecker.streaming.core.batch_meta import Grow, Trim
 from woodpecker.streaming.core.values import TOMBSTONE, Start, StartForm, is_tombstone
 from woodpecker.streaming.node.archive import keyed_entries
 from woodpecker.streaming.node.archive.store import ArchiveStore
-from woodpecker.streaming.node.subscriptions.requests import commit_cursor, open_cursor
 from woodpecker.streaming.requests import CommitCursor, OpenCursor
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -364,7 +363,7 @@ async def subscribe(topic, name):
     request = OpenCursor(
         pchannel="p0", vcid=VCID, cursor=name, start=Start(form=StartForm.EARLIEST)
     )
-    return await open_cursor(topic.member.leader, request)
+    return await topic.member.endpoint.call(request)
 
 
 @pytest.mark.parametrize("send", [Topic.native, Topic.transaction, Topic.kafka])
@@ -380,7 +379,7 @@ async def test_a_tombstone_waits_for_every_subscription(send, name):
         tombstone, last = (position for *_, (position, _) in await topic.natively())
         where = {"pchannel": "p0", "vcid": VCID, "cursor": sink.cursor}
         commit = CommitCursor(**where, generation=sink.generation, done=last.after())
-        await commit_cursor(topic.member.leader, commit)
+        await topic.member.endpoint.call(commit)
         assert await topic.settled(5) == [(2, b"b", b"1")]
         await send(topic, (b"c", b"2"))
         await topic.settled()
