@@ -43,7 +43,7 @@ def listings_in(cursors: Iterable[StoredCursor], *, fenced: bool = False) -> lis
 
 
 class SnapshotLog:
-    """A log as the place of such snapshots. Every method can raise the errors of the store."""
+    """A log that stores such snapshots. Every method can raise the errors of the store."""
 
     def __init__(self, env: Environment, name: str, log_id: str) -> None:
         self.env = env

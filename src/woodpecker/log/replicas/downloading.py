@@ -41,7 +41,7 @@ class Download:
         self._is_given_up = False
 
     async def run(self, kept: KeptSnapshot | None) -> None:
-        """Write all parts. Raises: Corrupt, OSError, and the errors of the place."""
+        """Write all parts. Raises: Corrupt, OSError, and the errors of the store."""
         plan_bytes = len(self.index.hashes)
         if self._stored.contents.size_bytes > WINDOW_BYTES:
             keep_large_buffers()
