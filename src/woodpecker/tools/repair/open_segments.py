@@ -5,7 +5,7 @@ Readers then cannot confirm the last block. The segment is closed under its writ
 writer that is still running keeps its log [L58].
 """
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import compress
@@ -67,14 +67,24 @@ async def _is_stuck(env: Environment, log: Manifest) -> bool:
     source = env.source(log, log.open_segment)
     assert isinstance(source, LaggingSource)
     try:
-        with suppress(NotFound):
-            await source.acknowledged_end()
-    except Unavailable:
-        # A healthy log looks the same while it is being taken over.
-        await env.runtime.sleep_ms(PAUSE_MS)
-        return (await env.catalog.load_unchecked(log.name)).manifest == log
+        # Journals that are merely down are no sign of old metadata.
+        if not await _is_answered(source.stored_end()) or await _is_answered(
+            source.acknowledged_end()
+        ):
+            return False
+    except NotFound:
+        return False
     finally:
         await source.close()
+    # A healthy log looks the same while it is being taken over.
+    await env.runtime.sleep_ms(PAUSE_MS)
+    return (await env.catalog.load_unchecked(log.name)).manifest == log
+
+
+async def _is_answered(question: Awaitable[int]) -> bool:
+    with suppress(Unavailable):
+        await question
+        return True
     return False
 
 
