@@ -379,9 +379,9 @@ async def test_an_open_handle_works_while_the_coordinator_is_down():
 async def test_more_readers_cause_no_more_reads_of_channel_records(monkeypatch):
     load, paths = StreamRecords.load, []
 
-    async def counting(self, key):
+    async def counting(self, key, *seen):
         paths.append(key.path)
-        return await load(self, key)
+        return await load(self, key, *seen)
 
     async def reads_with(readers):
         async with an_old_handle() as (admin, _), AsyncExitStack() as stack:

@@ -89,8 +89,8 @@ def without_settings(channel: requests.Channel, *, may_write: bool = False) -> r
     shown = [
         attribute for attribute in channel.attributes if attribute[0].startswith(MIRROR_PREFIX)
     ]
-    # Clients must not write dead letters to a compacted channel, or back to one. A writer can find
-    # this out anyway, because such a channel refuses messages without a key.
+    # Clients must not write dead letters to a compacted channel. A writer can find this out
+    # anyway, because such a channel refuses messages without a key.
     if may_write and policy_of(channel.attributes).compact:
         names = (PREFIX + POLICY, ACTIVE_PREFIX + POLICY)
         shown += [attribute for attribute in channel.attributes if attribute[0] in names]

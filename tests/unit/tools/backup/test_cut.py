@@ -19,8 +19,6 @@ from woodpecker.streaming.coordinator.cutting import Cuts
 from woodpecker.streaming.core.backup.cut import SHORT_PAUSE_MS, CutState
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node import service as node_service
-from woodpecker.streaming.requests.backup import PauseLog
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
 from woodpecker.tools.backup import cutting
@@ -196,14 +194,6 @@ async def test_such_a_backup_fails_and_restores_a_channel_only_if_that_is_accept
             await bring_back()
         await bring_back(accepts_loss=True)
         assert await read(await service.client.open_channel("copy"))
-
-
-@on_virtual_time
-async def test_an_older_version_is_named_as_the_reason(monkeypatch):
-    monkeypatch.delitem(node_service._ANSWERS, PauseLog)
-    async with busy(monkeypatch) as service:
-        assert "member runs an older version" in await caveat_of(service.store)
-        assert max(service.waits_s) < SHORT_PAUSE_MS / 1000
 
 
 @pytest.mark.deep

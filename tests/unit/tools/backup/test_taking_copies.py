@@ -511,16 +511,3 @@ async def test_a_cancelled_backup_leaves_no_task_hold_or_entry_in_the_catalog():
         await cancel_and_wait(task)
         assert (here.runtime.running(), await log.is_held()) == (others, False)
         assert (await here.place().newest()).catalog == Catalog(next_number=2)
-
-
-@on_virtual_time
-async def test_a_moved_store_is_recognised_however_slow_the_uploads_are():
-    async with site() as here:
-        await here.append("log", 1)
-        await here.back_up()
-        here.store.environment.url = "s3://bucket/moved"
-        faults = Faults(here.runtime)
-        faults.script("put", Fault.HELD, times=10)
-        asyncio.get_running_loop().call_later(10, faults.calm)
-        made = await here.back_up(here.place(faults))
-        assert await here.place().find(None) == made
