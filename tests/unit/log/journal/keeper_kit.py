@@ -218,7 +218,8 @@ class Cell:
     async def log(self, name: str = "orders", *, segments: int = 2, is_open: bool = False) -> Log:
         """A log with so many CLOSED segments, and perhaps an OPEN one whose writer is gone."""
         env = self.client
-        options = Options(mode=Kind.QUORUM, segment_max_blocks=1)
+        # The writers that count as gone still run, and must not close their segments for age.
+        options = Options(mode=Kind.QUORUM, segment_max_blocks=1, segment_max_age_s=7200)
         log_id = self.runtime.token()
         command = CreateLog(name=name, log_id=log_id, now_ms=1, options=options, attributes={})
         await env.catalog.change(name, command)
