@@ -53,11 +53,15 @@ class NodeWitness:
         self._fail = fail
         self._copies: dict[tuple[str, int], dict[str, _Copy]] = defaultdict(dict)
         self._segments: dict[tuple[str, int], Segment] = {}
+        self._begin_empty: set[tuple[str, int]] = set()  # segments with the block of L43
 
     def on_request(self, process: str, request: Request, payload: memoryview) -> None:
         """Note a request that a node's process is about to serve."""
         if isinstance(request, Append | Repair):
-            self._copy(process, request).received.add(parse_header(payload, where=process).number)
+            header = parse_header(payload, where=process)
+            self._copy(process, request).received.add(header.number)
+            if not (header.number or header.count or header.has_facts):
+                self._begin_empty.add((header.log_id, header.segment_id))
         elif isinstance(request, Fence):
             self._copy(process, request).fencing.append(process)
 
@@ -98,8 +102,9 @@ class NodeWitness:
                 copy.acknowledged = max(copy.acknowledged, row["synced"])
 
     def awaits_close(self, log_id: str, segment: Segment) -> bool:
-        """Whether a quorum of the nodes has a block of this open segment."""
-        return segment.ensemble is not None and self._confirmed(log_id, segment) != NO_BLOCK
+        """Whether a quorum of the nodes has a block of this open segment, other than an empty first."""
+        first = int((log_id, segment.id) in self._begin_empty)
+        return segment.ensemble is not None and self._confirmed(log_id, segment) >= first
 
     def after_put(self, before: Manifest | None, after: Manifest) -> None:
         """Check the end that a new manifest gives to the segment that was open."""

@@ -3,6 +3,7 @@
 ``maintenance.py`` implements ``Maintenance`` with its own client. The node implements ``Holder``.
 """
 
+import math
 from collections.abc import Sequence
 from typing import Protocol
 
@@ -52,6 +53,8 @@ class HeldSegment:
     size_bytes: int  # stored size of its blocks; 0 if it has only a fence
     idle_ms: float  # time since its writer last sent a block or an Advance
     has_unconfirmed: bool = False  # it has blocks above its LAC, which readers do not see
+    is_blank: bool = False  # it has only a block without entries
+    most_age_ms: float = math.inf  # time since its first entry, if it was seen blank before
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,6 +3,7 @@
 This is only bookkeeping. ``log/rules/segment_copy.py`` decides what a copy accepts.
 """
 
+import math
 from collections.abc import Iterator
 
 from woodpecker.log.formats.header import BlockHeader
@@ -15,6 +16,7 @@ class Copy:
     """One copy: its state, its blocks, and its bytes in each journal file."""
 
     __slots__ = (
+        "filled_ms",
         "heard_ms",
         "index",
         "is_dropped",
@@ -33,7 +35,16 @@ class Copy:
         self.size_bytes = 0  # of its blocks as stored
         self.spans: dict[int, int] = {}  # journal file -> bytes of its records there
         self.heard_ms = now_ms  # when its writer was last heard of
+        self.filled_ms = -math.inf  # when it stopped being blank, if this process saw that
         self.is_dropped = False
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether it has only the block without entries that an idle writer leaves [L43]."""
+        tip, index = self.state.queued, self.index
+        if tip is None or len(index) != 1:
+            return False
+        return tip.end_seq == index.base_seq(0) and not list(index.facts(0, 0))
 
     @property
     def name(self) -> str:

@@ -423,13 +423,15 @@ class NodeMaintenance:
         seen_ms = self._now_ms() - self._since(self._opened, name, segment, manifest.epoch)
         if is_replaced:
             wait_ms = ABSENT_MS + index * SEAL_STEP_MS - seen_ms
+        elif held.is_blank:
+            return  # its first entry causes another check
         else:
             # The wall clock outlasts a restart of this node, but the writer's may be wrong.
             age_ms = max(
                 seen_ms, silent_writers.age_ms(manifest, self._env.runtime.now_us() // 1000)
             )
             wait_ms = silent_writers.close_in_ms(
-                manifest, index, age_ms=age_ms, idle_ms=held.idle_ms
+                manifest, index, age_ms=min(age_ms, held.most_age_ms), idle_ms=held.idle_ms
             )
         if wait_ms > 0:
             self._due.put(name, self._now_ms() + max(1.0, wait_ms))

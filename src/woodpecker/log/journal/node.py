@@ -254,6 +254,8 @@ class Node:
                 size_bytes=copy.size_bytes,
                 idle_ms=now_ms - copy.heard_ms,
                 has_unconfirmed=copy.state.last > copy.state.lac,
+                is_blank=copy.is_blank,
+                most_age_ms=now_ms - copy.filled_ms,
             )
             for segment_id, copy in sorted(log.copies.items() if log is not None else ())
         ]

@@ -59,7 +59,7 @@ class Writing:
     journal is synced [L17] [L20].
 
     Args:
-        appeared: called with a log when a copy of it is created or fenced here.
+        appeared: called with a log when a copy of it is created or fenced here, or stops being blank.
 
     Attributes:
         refuses_new: refuse segments that have no block here yet.
@@ -131,6 +131,9 @@ class Writing:
                 copy.heard_ms = self._runtime.monotonic_ms()
             self._admit(copy, len(payload), self._upkeep.admits(len(payload)))
             copy = copy or self._new_copy(target, request.name, decision)
+            if header.number == 1 and copy.is_blank:
+                copy.filled_ms = copy.heard_ms
+                self._appeared(copy.log)
             self._store(Kind.BLOCK, copy, decision, header, payload,
                         partial(self._block_synced, copy, header.number, responder))  # fmt: skip
             self.appended += 1

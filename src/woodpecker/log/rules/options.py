@@ -37,7 +37,7 @@ BOUNDS: dict[str, Bound] = {
         text="start a new segment after this many bytes", low=64 << 10, high=16 << 30
     ),
     "segment_max_age_s": Bound(
-        text="start a new segment after this many seconds; in mode quorum, the default stands for 60",
+        text="start a new segment after this many seconds; in mode quorum or with a buffer, the default stands for 60",
         low=1,
         high=30 * 86_400,
     ),

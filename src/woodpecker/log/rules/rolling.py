@@ -21,14 +21,17 @@ MOST_SCALE_WITH_REWRITES = 16
 MOST_SCALE_WITH_FACTS = 4
 # Retention frees whole segments, so at least this many must fit into ``retention_bytes``.
 RETAINED_SEGMENTS = 8
-# Until a ``quorum`` segment is closed, its entries are only on the disks of the journals.
-QUORUM_AGE_S = 60
+STAGED_AGE_S = 60
 
 
-def max_age_ms(options: Options, kind: Kind) -> int:
-    """Return the age at which a segment of this kind is closed."""
-    is_short = kind is Kind.QUORUM and not is_chosen(options, "segment_max_age_s")
-    return 1000 * (QUORUM_AGE_S if is_short else options.segment_max_age_s)
+def max_age_ms(options: Options, *, is_staged: bool) -> int:
+    """Return the age at which a segment is closed.
+
+    A *staged* segment is on journals, or in a buffer in front of a bucket. Until it is closed, its
+    entries are only on those disks.
+    """
+    is_short = is_staged and not is_chosen(options, "segment_max_age_s")
+    return 1000 * (STAGED_AGE_S if is_short else options.segment_max_age_s)
 
 
 def next_scale(
@@ -59,12 +62,14 @@ def has_grown(options: Options, segment: Segment) -> bool:
     return may_grow and segment.bytes >= 2 * options.segment_max_bytes
 
 
-def is_due(options: Options, *, size_bytes: int, blocks: int, age_ms: float) -> bool:
+def is_due(
+    options: Options, *, size_bytes: int, blocks: int, age_ms: float, is_staged: bool = False
+) -> bool:
     """Whether a segment that holds at least one block should be rolled."""
     return (
         size_bytes >= options.segment_max_bytes
         or blocks >= options.segment_max_blocks
-        or age_ms >= max_age_ms(options, options.mode)
+        or age_ms >= max_age_ms(options, is_staged=is_staged)
     )
 
 
@@ -84,12 +89,12 @@ def should_prepare(options: Options, *, size_bytes: int, blocks: int) -> bool:
     )
 
 
-def young_below(options: Options) -> tuple[float, float, float]:
+def young_below(options: Options, *, is_staged: bool = False) -> tuple[float, float, float]:
     """Return the bytes, blocks and age in ms below which a roll is neither due nor prepared."""
     return (
         options.segment_max_bytes * PREPARE_AT,
         options.segment_max_blocks * PREPARE_AT,
-        max_age_ms(options, options.mode),
+        max_age_ms(options, is_staged=is_staged),
     )
 
 

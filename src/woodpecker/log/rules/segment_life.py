@@ -25,7 +25,7 @@ class State(StrEnum):
     OPEN = "open"  # blocks are sent, and nothing else happens
     PREPARING = "preparing"  # the next segment is made ready ahead of time
     ROLLING = "rolling"  # the segment is closed as soon as the next one is ready
-    AGEING = "ageing"  # the segment is closed, without a next one, if the manifest can be read
+    AGEING = "ageing"  # the segment is closed if the manifest can be read, even without a next one
     DRAINING = "draining"  # blocks in flight are awaited, so that the end can be chosen
     RECOVERING = "recovering"  # the blocks got no response, so find the end as a takeover would
     CLOSING = "closing"  # the end is chosen; the CAS is under way
@@ -135,7 +135,8 @@ class Effect(StrEnum):
 
     OPEN = "open a segment"  # -> OPENED, RetryLater
     PREPARE = "make the next segment ready"  # -> Ready, RetryLater
-    CONFIRM = "read the manifest"  # -> CONFIRMED, RetryLater
+    # For a staged segment (``rolling.py``), this also tries to make the next one ready.
+    CONFIRM = "read the manifest"  # -> CONFIRMED, Ready, RetryLater
     WAIT = "wait"  # for an unreachable store -> WAITED
     REFUSE = "refuse what waits"  # those entries were never sent -> REFUSED
     DRAIN = "await the blocks in flight"  # -> EndKnown, Unanswered

@@ -16,7 +16,8 @@ tell a dead writer from an idle or a paused one, so nothing here may harm a writ
   end it had found itself.
 - A replica does so only if the writer's token has ``CONTINUES``, because writers of older
   versions end when their segment is closed. It waits until the writer is overdue to close the
-  segment itself, so that an idle writer is not disturbed.
+  segment itself, so that an idle writer is not disturbed. A segment ages from its first entry, so
+  one that has only the empty block of L43 stays open.
 - [L1020] A read to the end does not wait for that. It asks the replicas itself, and begins once the
   LAC of L56 has reached the highest block that the writer may have acknowledged.
 """
@@ -25,7 +26,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from woodpecker.log.rules.ids import NO_BLOCK, Kind
+from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.manifest import Manifest, Segment
 from woodpecker.log.rules.quorum import confirmed
 from woodpecker.log.rules.rolling import max_age_ms
@@ -122,5 +123,5 @@ def age_ms(manifest: Manifest, now_ms: int) -> int:
 
 def close_in_ms(manifest: Manifest, index: int, *, age_ms: float, idle_ms: float) -> float:
     """Return how much longer the replica at index ``index`` leaves closing to the writer."""
-    late_ms = age_ms - max_age_ms(manifest.options, Kind.QUORUM)
+    late_ms = age_ms - max_age_ms(manifest.options, is_staged=True)
     return OVERDUE_MS + index * TURN_MS - min(late_ms, idle_ms)

@@ -54,8 +54,10 @@ class _Open:
     segment: Segment
     writer: SegmentWriter
     prev_digest: bytes
-    opened_ms: float
+    opened_ms: float  # once it ``is_ageing``, when that began
     shown_ms: float  # when the last request began that showed it as open and as ours [C821]
+    is_staged: bool  # see ``max_age_ms`` in ``log/rules/rolling.py``
+    is_ageing: bool = False
     blocks: int = 0
     bytes: int = 0
     next_seq: int = 0
@@ -96,8 +98,8 @@ class SegmentChain:
         self.owner = taken.owner
         self._env = env
         self._name = name
-        self._learn(taken.manifest)
         self._open: _Open | None = None
+        self._learn(taken.manifest)
         self.current: SegmentWriter | None = None
         self.has_evidence = False
         self._confirmed_ms = 0.0  # when the last request began that showed the segment as open
@@ -111,8 +113,12 @@ class SegmentChain:
         self._manifest = self.seen = manifest
         self.options: Options = manifest.options
         self.dollars = budget(manifest.options)
-        self._young_bytes, self._young_blocks, self._young_ms = young_below(manifest.options)
         self.may_linger = bool(manifest.options.linger_ms) or self.dollars is not None
+        self._set_limits()
+
+    def _set_limits(self) -> None:
+        limits = young_below(self.options, is_staged=self.is_staged)
+        self._young_bytes, self._young_blocks, self._young_ms = limits
 
     @property
     def timestamp_us(self) -> int:
@@ -148,6 +154,11 @@ class SegmentChain:
     def kind(self) -> Kind:
         """Kind of the open segment, or of the next one."""
         return self.options.mode if self._open is None else self._open.segment.kind
+
+    @property
+    def is_staged(self) -> bool:
+        """Whether a segment is open on journals, or in a buffer in front of a bucket."""
+        return self._open is not None and self._open.is_staged
 
     @property
     def base_seq(self) -> int:
@@ -216,9 +227,13 @@ class SegmentChain:
         """Submit a block to the open segment and record it as the segment's last block."""
         at, header = self._open, block.header
         assert at is not None
-        if at.blocks == 0:
-            at.first_timestamp_us = header.base_timestamp_us
-            at.opened_ms = self._env.runtime.monotonic_ms()  # a segment ages from its first block
+        if not at.is_ageing:
+            if at.blocks == 0:
+                at.first_timestamp_us = header.base_timestamp_us
+            # A staged segment gets a successor. If the empty block of L43 made it age, an idle log
+            # would roll for ever.
+            at.is_ageing = bool(header.count) or header.has_facts or not at.is_staged
+            at.opened_ms = self._env.runtime.monotonic_ms()
         at.blocks += 1
         at.bytes += header.size_bytes
         at.prev_digest = header.digest
@@ -240,13 +255,13 @@ class SegmentChain:
     def age_left_ms(self) -> float:
         """Return the time until the open segment is old enough to be closed."""
         at = self._open
-        if at is None or not at.blocks:
+        if at is None or not at.is_ageing:
             return self._young_ms
         return self._young_ms - (self._env.runtime.monotonic_ms() - at.opened_ms)
 
     def is_aged(self) -> bool:
         """Whether the open segment holds something and is old enough to be closed."""
-        return self.has_blocks and self.age_left_ms() <= 0
+        return self.age_left_ms() <= 0
 
     def is_young(self, now_ms: float) -> bool:
         """Whether it is too early to roll or prepare a roll. Most blocks need only this check."""
@@ -264,9 +279,14 @@ class SegmentChain:
         at = self._open
         if at is None:
             return False
-        age_ms = self._env.runtime.monotonic_ms() - at.opened_ms
-        is_full = is_due(self.options, size_bytes=at.scaled_bytes, blocks=at.blocks, age_ms=age_ms)
-        return (is_full and at.blocks > 0) or at.writer.wants_roll or at.is_left
+        is_full = at.is_ageing and is_due(
+            self.options,
+            size_bytes=at.scaled_bytes,
+            blocks=at.blocks,
+            age_ms=self._env.runtime.monotonic_ms() - at.opened_ms,
+            is_staged=at.is_staged,
+        )
+        return is_full or at.writer.wants_roll or at.is_left
 
     def leave(self) -> None:
         """Mark the open segment to be closed, however small it is."""
@@ -511,19 +531,25 @@ class SegmentChain:
             prev_digest=bytes.fromhex(segment.prev_digest),
             opened_ms=self._env.runtime.monotonic_ms(),
             shown_ms=asked_ms,
+            is_staged=segment.kind is not Kind.OBJECT and not self._is_in_local_store(segment),
             next_seq=segment.base_seq,
             index=WrittenIndex() if self._may_be_sealed_unread(segment) else None,
         )
+        self._set_limits()
         self.current = writer
         writer.on_roll = self.on_roll
         writer.begin(segment)
         self._env.hub.moved(self.owner.log_id)
 
     def _may_be_sealed_unread(self, segment: Segment) -> bool:
-        manifest = self._manifest
-        if SHORT_LIVED not in manifest.attributes or segment.kind is not Kind.FILE:
+        return SHORT_LIVED in self._manifest.attributes and self._is_in_local_store(segment)
+
+    def _is_in_local_store(self, segment: Segment) -> bool:
+        """Whether the segment is a file, and will be sealed into a directory of this machine."""
+        if segment.kind is not Kind.FILE:
             return False
-        return self._env.objects_of(manifest, segment).local_path(self.owner.log_id) is not None
+        objects = self._env.objects_of(self._manifest, segment)
+        return objects.local_path(self.owner.log_id) is not None
 
     async def _forget_ahead(self) -> None:
         ahead, self._ahead = self._ahead, None

@@ -212,6 +212,13 @@ class SegmentRoller:
     async def _confirm(self) -> Event:
         try:
             await self._chain.confirm()
+            if self._chain.is_staged:
+                # With a successor, the next append need not wait for the metadata store.
+                with contextlib.suppress(WoodpeckerError):
+                    await self._chain.prepare()
+                    return Ready(is_due=True)
+                # Without one the entries must still reach the bucket, unless the store has failed.
+                await self._chain.confirm()
         except WoodpeckerError as error:
             return self._retry_later(error)
         return Signal.CONFIRMED

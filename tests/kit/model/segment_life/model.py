@@ -210,6 +210,8 @@ class SegmentModel(Model[World]):
                 yield "a store is away", self._not_now(at)
             case Effect.CONFIRM:
                 yield "it is read", self._after(at._replace(is_read=True), Signal.CONFIRMED)
+                ready = at._replace(is_ahead=True, is_read=True)
+                yield "it is read, the next one is ready", self._after(ready, Ready(is_due=True))
                 yield "a store is away", self._not_now(at)
             case Effect.WAIT:
                 yield "a while passes", self._after(_later(at), Signal.WAITED)

@@ -318,7 +318,7 @@ async def test_by_default_entries_leave_the_journals_after_a_minute():
             await fleet.settle(55_000)
             assert await states(fleet.client("observer")) == [State.OPEN]
             await fleet.settle(15_000)
-            assert await states(fleet.client("observer")) == [State.SEALED]
+            assert await states(fleet.client("observer")) == [State.SEALED, State.OPEN]
 
 
 @on_virtual_time

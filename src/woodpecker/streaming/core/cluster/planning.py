@@ -145,7 +145,7 @@ def _sealing_usd(kind: Kind, load: Workload, blocks_s: float, prices: Prices) ->
     segments = MONTH_S * max(
         load.bytes_s / options.segment_max_bytes,
         blocks_s / options.segment_max_blocks,
-        1000 / max_age_ms(options, kind),
+        1000 / max_age_ms(options, is_staged=kind is Kind.QUORUM),
     )
     month_bytes = MONTH_S * load.bytes_s
     if blocks_s and is_large(month_bytes / segments, MONTH_S * blocks_s / segments):
