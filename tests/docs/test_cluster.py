@@ -77,10 +77,11 @@ def set_up(cluster: Cluster) -> None:
 
 
 def add_users(cluster: Cluster) -> None:
-    with_key, with_certificate, as_lee, audit, quota, rotate = blocks(
+    with_key, share, with_certificate, as_lee, audit, quota, rotate = blocks(
         "docs/guides/security.md", "sh"
     )
     assert "invoices*" in cluster.run(with_key + with_certificate)
+    assert "may use billing*" in cluster.run(share)
     assert cluster.shell.run(as_lee).splitlines()[-1] == "paid"
     assert "lee may not create 'wages'" in cluster.run(
         as_lee.replace("orders.new", "wages"), code=3
