@@ -11,7 +11,7 @@ from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.thread_starts import in_thread, patiently
 from woodpecker.base.security.credentials import Access
 from woodpecker.base.security.tls import client_context, lasting_context, server_context
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming.transport.direct import FLOOD_BYTES, Direct
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
@@ -112,7 +112,7 @@ async def connect(address: str, offer: str, access: Access, timeout_ms: int) -> 
             if bytes(await direct.read(TICKET_BYTES)) == answer.encode():
                 found = direct
                 _log.debug("a stream to %s has a direct connection", address)
-    except (OSError, ValueError, InvalidRequest) as error:
+    except (OSError, ValueError, WoodpeckerError) as error:
         _log.info(
             "the direct port of %s is unreachable, so gRPC is used instead: %r", address, error
         )
