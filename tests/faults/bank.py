@@ -11,6 +11,7 @@ import sqlite3
 import sys
 import time
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 from tests.faults import bank_clients
@@ -42,6 +43,7 @@ from woodpecker.testing.servers.minio import MinioServer
 from woodpecker.testing.servers.process import ServerProcess
 
 SHARDS = 3
+HELD_ROUNDS = 6
 ORIGINAL, RESTORED = "original-store", "restored-store"
 SETTINGS = BUSY | ONE_LOG
 # A short run has only the first of these.
@@ -238,7 +240,6 @@ async def bank(run, mode, strikes, nodes, mutant):
     await start_in_mode(cluster, mode)
     await bank.open()
     await bank.saves()
-    # The lease of a killed loader stops trims for 15 minutes, but no backup has it.
     changes = [
         _split,
         _compact,
@@ -319,7 +320,7 @@ async def _add_partitions(bank, _mode):
 
 
 async def _compact(bank, _mode):
-    """The replica in files is away, so the channel is kept for it, and compacted meanwhile."""
+    """The replica in files is away, so compaction must keep all that it has yet to apply."""
     nodes = bank.nodes_of(FILES)
 
     async def offsets_after(partition, point):
@@ -329,12 +330,19 @@ async def _compact(bank, _mode):
         found = await asyncio.gather(*map(offsets_after, parts, points, strict=False))
         return any(offsets and offsets[-1] - offsets[0] >= len(offsets) for offsets in found)
 
-    async with bank.run.fault("channel compacted"), bank.connect() as client:
+    async def has_archived_since(work):
+        return any(kind == "archiving" for kind, _ in await bank.cluster.work() - work)
+
+    async with bank.run.fault("compaction held"), bank.connect() as client:
         await asyncio.gather(*(node.kill() for node in nodes))
         channel = await client.open_channel(CHANNEL)
         parts = [channel.partition(number) for number in range(channel.partitions)]
         points = [await part.read_point() for part in parts]
-        await bank.run.until(has_gap, "compaction removes what it has not read", poll_s=1)
+        # Without the hold, the pass that follows each of these rounds would remove cards.
+        for _ in range(HELD_ROUNDS):
+            has_archived = partial(has_archived_since, await bank.cluster.work())
+            await bank.run.until(has_archived, "the archive gets new cards", poll_s=1)
+        bank.run.check(not await has_gap(), "compaction keeps what it has not read", "loss")
         for node in nodes:
             node.spawn()
 

@@ -19,7 +19,7 @@ def test_every_query_finds_the_whole_sum(mode, strikes, nodes, tmp_path):
         assert counts[name], name
     for name in ("backup restored", "barriers", "transactions aborted", "consistent reads"):
         assert counts[name], name
-    for name in ("channel compacted", "channel restored", "metadata repaired"):
+    for name in ("compaction held", "channel restored", "metadata repaired"):
         assert counts[name], name
     for name in (
         "node killed while saving",
