@@ -52,19 +52,59 @@ AREAS = {
         code="bench/* cli/dev/bench* /benchmarks/*",
         short="benchmarks/round_trips/test_counts.py",
     ),
+    "buckets": Area(
+        tests="conformance/test_object_stores.py conformance/test_s3_faults.py "
+        "integration/stores/test_buckets.py integration/stores/test_racing_writes.py "
+        "integration/stores/test_unusual_stores.py integration/stores/test_whole_life.py",
+        code="log/storage/* app/store/*",
+    ),
+    "cli": Area(
+        tests="integration/cli/*",
+        code="cli/* config/*",
+        short="integration/cli/test_cli_imports.py",
+    ),
     "console": Area(
         tests="integration/console/*",
         code="server/console/* cli/cluster/ui.py",
         short="integration/console/test_console_api.py",
     ),
+    "etcd": Area(tests="integration/*/test_etcd_*", code="log/metadata/*"),
     "iceberg": Area(
-        tests="integration/iceberg/*", code="tables/* cli/*/iceberg* streaming/*/iceberg*"
+        tests="integration/iceberg/* unit/tables/*",
+        code="tables/* cli/*/iceberg* streaming/*/iceberg*",
     ),
     "manual": Area(
         tests="docs/*",
         code="/README.md /CONTRIBUTING.md /Makefile /docs/* /examples/* /deploy/*",
         short="docs/test_readme.py docs/test_tutorial.py",
     ),
+    "mirror": Area(
+        tests="kafka/test_mirror* integration/channels/test_mirror*",
+        code="tools/mirror/* streaming/*/mirror* cli/channel/mirror*",
+    ),
+    "monitoring": Area(
+        tests="integration/monitoring/*",
+        code="observability/* server/*metrics.py server/http* streaming/meters/* /deploy/monitoring/*",
+    ),
+    "oauth": Area(
+        tests="kafka/test_oauth* integration/access/test_one_issuer.py",
+        code="streaming/auth/* base/security/*",
+    ),
+    "programs": Area(
+        tests="integration/programs/* compatibility/portable/*",
+        code="base/* blocking/* streaming/client/queues/*",
+    ),
+    "test-broker": Area(
+        tests="kafka/test_fixture.py kafka/test_broker_for_tests.py kafka/test_broker_isolation.py",
+        code="testing/kafka*",
+        short="kafka/test_broker_for_tests.py",
+    ),
+    "test-tools": Area(
+        tests="unit/testing/* mutation/*",
+        code="/tests/hunt.py /tests/release*.py /tests/seeds.py /tests/tiers.py",
+    ),
+    # This one comes last, because the others have some of its files.
+    "kafka": Area(tests="kafka/*", code="kafka/*", short="kafka/test_up.py kafka/test_login.py"),
 }
 
 
