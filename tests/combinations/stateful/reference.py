@@ -65,6 +65,8 @@ class Entry:
     offset: int = -1
     # The first offset of its Kafka batch or native transaction, which a trim does not split.
     unit: int = -1
+    # How many partitions the channel had when it was written.
+    among: int = 0
     # Its age counts from some moment between these two.
     sent_s: float = 0.0
     confirmed_s: float = math.inf
@@ -249,7 +251,7 @@ class Channel:
         for offset, entry in enumerate(entries, first):
             entry.partition, entry.offset = partition.number, offset
             entry.unit = first if as_unit else offset
-            entry.confirmed_s = now_s
+            entry.confirmed_s, entry.among = now_s, len(self.partitions)
         partition.entries += entries
 
     def end_transaction(self, state, now_s, *, has_markers=True):
@@ -280,6 +282,15 @@ class Channel:
                 if entry.key and (entry.key in newer_keys or entry.value is None):
                     entry.may_be_compacted = True
                 newer_keys.add(entry.key)
+        if self.policy.compact:
+            self._mark_moved()
+
+    def _mark_moved(self):
+        """A value may go for a message with its key that was written after a later growth."""
+        newest = {one.key: one.among for one in sorted(self.readable(), key=lambda one: one.among)}
+        for entry in self.readable():
+            if entry.key and entry.among < newest[entry.key]:
+                entry.may_be_compacted = True
 
     def _mark_expired(self, partition, now_s):
         age_s, size_bytes, _ = self.policy

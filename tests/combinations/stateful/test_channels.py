@@ -199,6 +199,19 @@ def test_a_replica_of_the_past_holds_nothing_after_a_restart():
     assert run(parse(steps)) is None
 
 
+@pytest.mark.deep
+def test_moved_keys_are_compacted_through_a_split_and_a_restore():
+    coverage = Counter()
+    steps = (
+        "Setup(members=2, partitions=1, eager_archive=True); SetCompaction(); "
+        "SendByKey(keys='abcd'); AddPartition(); AddPartition(); SendByKey(keys='abcd'); Split(); "
+        "Wait(seconds=30); Read(); Restore(); Wait(seconds=30); Read(); Replicate()"
+    )
+    assert run(parse(steps), coverage) is None
+    # All four keys have moved, so one old value is the last message of partition 0, which stays.
+    assert coverage["removed by compaction"] == 3
+
+
 def test_a_state_in_files_is_resumed_and_rebuilt_through_a_growth_and_a_split():
     coverage = Counter()
     steps = (

@@ -52,6 +52,7 @@ from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadca
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
 from woodpecker.streaming.requests.keys import AgreeOnKeys, GuardPartition, GuardStep
 from woodpecker.streaming.requests.modes import CheckMode
+from woodpecker.streaming.requests.moved_keys import GetErasure, ListMovedKeys
 from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.requests.queues import RedriveJobs
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
@@ -376,6 +377,11 @@ GRPC = {
     "ListCursors": (READ, unary(of_channel(requests.ListCursors))),
     "CheckPositions": (READ, unary(of_channel(holds.CheckPositions))),
     "ListSlowestGroups": (NO_USER, fixed(ListSlowestGroups(pchannel="p0"))),
+    "GetErasure": (NO_USER, fixed(GetErasure(pchannel="p0"))),
+    "ListMovedKeys": (
+        NO_USER,
+        unary(of_channel(ListMovedKeys, number=0, asker=1, first=0, end=0, most_keys=1)),
+    ),
     "GuardPartition": (
         NO_USER,
         unary(

@@ -52,6 +52,12 @@ from woodpecker.streaming.requests.groups import (
 )
 from woodpecker.streaming.requests.keys import AgreeOnKeys, GuardPartition, GuardStep
 from woodpecker.streaming.requests.modes import CheckMode, ModeChecked
+from woodpecker.streaming.requests.moved_keys import (
+    ErasureReport,
+    GetErasure,
+    ListMovedKeys,
+    MovedKeys,
+)
 from woodpecker.streaming.requests.retention import (
     DefaultRetention,
     GetDefaultRetention,
@@ -447,6 +453,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             created_tick=4,
             tombstones_end=PLACE,
             clean_end=PLACE,
+            erased_end=PLACE,
             originals={3: 70},
         ),
     ),
@@ -603,6 +610,24 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             pchannel="p0", vcid=7, step=GuardStep.GUARD_AND_CHECK, topic="t", number=1, partitions=4
         ),
         requests.Done(),
+    ),
+    (
+        GetErasure(pchannel="p0", vcids=[7, 8]),
+        ErasureReport(numbers=[1], clean_offsets=[5], counts=[2], cleared=[3, 4]),
+    ),
+    (
+        ListMovedKeys(
+            pchannel="p0",
+            vcid=8,
+            number=1,
+            asker=2,
+            first=3,
+            end=9,
+            most_keys=10,
+            first_count=3,
+            counts=[4],
+        ),
+        MovedKeys(end=6, keys=[b"a", b"b"], counts=[4, 4], tombstones=[True, False]),
     ),
     (holds.ListHolds(pchannel="p0", vcid=7), holds.HoldList(holds=[_HOLD], seen=9)),
     (

@@ -10,14 +10,14 @@ from unittest.mock import patch
 from tests.kit.sim.nemesis import Nemesis
 from tests.kit.stream_sim.town import Town
 
-from woodpecker.streaming.node.archive.compactor import _Output
+from woodpecker.streaming.node.archive.compactor import Output
 from woodpecker.streaming.node.archive.joining import Join
 from woodpecker.streaming.node.archive.purging import Purges
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.testing.sim.weather import Fault
 
 # Each of these methods writes an object, and then sequences the records that name it.
-REWRITES = {"purge": (Purges, "purge"), "join": (Join, "run"), "compaction": (_Output, "flush")}
+REWRITES = {"purge": (Purges, "purge"), "join": (Join, "run"), "compaction": (Output, "flush")}
 WRITING, RECORDING = "before its record", "with its record in flight"
 KILLS = tuple(f"{kind} killed {moment}" for kind in REWRITES for moment in (WRITING, RECORDING))
 KILLED_SHARE, MOST_REQUESTS = 0.6, 3

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from tests.kit.model import cases
 from tests.kit.model.checker import Model
-from tests.kit.stream_model import key_order
+from tests.kit.stream_model import key_order, moved_keys
 
 from woodpecker.streaming.core.channels import inheritance
 from woodpecker.streaming.core.records import Life, VchannelRecord
@@ -171,9 +171,11 @@ GROWTH = cases.Part(
     worlds=(
         cases.World(name="one subscription, any growths and crashes", make=GrowthModel),
         *key_order.WORLDS,
+        moved_keys.WORLD,
     ),
     mutants=(
         *key_order.MUTANTS,
+        *moved_keys.MUTANTS,
         _mutant("partitions are published before they inherit", copies_first=False),
         _mutant("there is no second pass", needs_cover=lambda _: False),
         _mutant("the copies of an interrupted growth stay", outdated=lambda *_: []),

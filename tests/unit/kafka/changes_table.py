@@ -103,7 +103,7 @@ OTHERS = {
         DescribeMirrored, DescribeReplicas, DescribeTransaction, Discover, EndLoad, GetBroadcast,
         GetCommitted, GetDefaultRetention, GetPart, GetReadPoint, GetReadPoints, ListBroadcasts,
         ListChannels, ListCopiedGroups, ListCursors, ListEnds, ListHolds, ListQueues,
-        ListSlowestGroups, Locate,
+        GetErasure, ListMovedKeys, ListSlowestGroups, Locate,
         MeasureBacklog, Prove, Reach, ReportReplicas, Status, SyncCatalog, VerifyTxn"""
     ),
     "kafka": _listed(

@@ -120,6 +120,14 @@ def head_name(name: str, snapshot: StoredSnapshot) -> str:
     return snapshots.part_name(name, snapshot.seq, snapshot.token, 0).rpartition("-")[0] + HEAD
 
 
+def predates(positions: Sequence[SnapshotPosition], number: int) -> bool:
+    """Whether a state is older than a partition, all of whose tombstones it then needs [C883].
+
+    They may delete keys that have moved there.
+    """
+    return 0 < len(positions) <= number
+
+
 def covers(positions: Sequence[SnapshotPosition], others: Sequence[SnapshotPosition]) -> bool:
     """Whether ``positions`` are at or beyond ``others`` in every partition."""
     return all(own >= other for own, other in zip_longest(positions, others, fillvalue=NOTHING))

@@ -21,7 +21,7 @@
        journals prove read points
 11     added partitions cut every partition; conditional writes; the holds and snapshots of replicas
 12     a redrive reopens the originals of dead letters; channels grow under idle ordered queues;
-       partitions with conditional writes take only their own keys;
+       partitions with conditional writes take only their own keys; compaction follows moved keys;
        subscriptions, queues, groups and replicas have owners; the permissions ``use`` and ``save``
 =====  =======================================================================================
 
@@ -60,6 +60,8 @@ KEY_GUARDS = 12
 ORDERED_GROWTH = 12
 # An older member would not know owners, and would take any grant to read for a grant on names.
 OWNERS = 12
+# An older leader would not answer what other partitions ask about its keys [C1425].
+MOVED_KEYS = 12
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

@@ -70,6 +70,17 @@ async def _of_log(leader: PchannelLeader, requests: Sequence[GetReadPoint]) -> d
     return points
 
 
+def _erased_end(leader: PchannelLeader, vcid: int) -> Position | None:
+    """Return below where no tombstone has an older value left in any partition [C883, C1426]."""
+    fold = leader.sequencer.fold
+    if not (cuts := fold.growths.of(vcid)) or not fold.policies.of(vcid).compact:
+        return None
+    archive, erasure = fold.archives.of(vcid), leader.archive.erasures.get(vcid)
+    offset = max(cuts[0].offset, 0 if erasure is None else erasure.cleared_to)
+    count = archive.at_offset(min(offset, archive.clean_offset))
+    return Position(archive.slices[count - 1].end_seq if count else 0)
+
+
 async def _unproven(leader: PchannelLeader, request: GetReadPoint) -> ReadPoint:
     vcid = request.vcid
     counts = await count_messages(leader, vcid) if request.with_counts else None
@@ -92,6 +103,7 @@ async def _unproven(leader: PchannelLeader, request: GetReadPoint) -> ReadPoint:
         created_tick=channel.tick,
         tombstones_end=Position(*archive.tombstones_end) if any(archive.tombstones_end) else None,
         clean_end=Position(archive.slices[clean - 1].end_seq) if clean else None,
+        erased_end=_erased_end(leader, vcid),
         originals=leader.history.originals_of(vcid),
         cuts=[cut for cut in fold.growths.of(vcid) if cut.seq < position.seq],
         counts=counts,

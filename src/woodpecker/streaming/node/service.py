@@ -33,6 +33,7 @@ from woodpecker.streaming.metadata.homes import Homes
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.archive.key_lists import list_moved_keys, peers_of, report_erasure
 from woodpecker.streaming.node.archive.pace import ArchiveBudget
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.catalog import NodeCatalog
@@ -99,6 +100,7 @@ from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, 
 from woodpecker.streaming.requests.holds import CheckPositions, ListHolds, SetHold
 from woodpecker.streaming.requests.keys import GuardPartition
 from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroups, PartitionRequest
+from woodpecker.streaming.requests.moved_keys import GetErasure, ListMovedKeys
 from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.requests.replicas import MeasureBacklog
 from woodpecker.streaming.requests.splits import SplitLog
@@ -121,7 +123,9 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     ListHolds: list_holds,
     SetHold: set_hold,
     ConfigureShareGroup: configure_share_group,
+    GetErasure: report_erasure,
     GuardPartition: guard_partition,
+    ListMovedKeys: list_moved_keys,
     ListEnds: list_ends,
     ListSlowestGroups: list_slowest_groups,
     MeasureBacklog: measure_backlog,
@@ -173,14 +177,13 @@ class StreamingNode:
         links: LinkProbe | None = None,
         stamps: Stamps | None = None,
     ) -> None:
-        records = StreamRecords(store, runtime)
+        records, self._dead_letters = StreamRecords(store, runtime), DeadLetters(runtime, outlet)
         self.node, self.address, self.zone = node, address, zone
         self._host, self._claim, self._forgetting = host, claim, Scope(runtime)
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
         self.catalog, self.lost = NodeCatalog(records, runtime, self.relay), asyncio.Event()
         self.stamps = stamps or Stamps(records, client.environment.adapters.objects(""), runtime)
         self.transactions = NodeTransactions(runtime, records, self.stamps, dialer, self.leader_of)
-        self._dead_letters = DeadLetters(runtime, outlet)
         self._new_subscriptions = NewSubscriptions(runtime, self.relay)
         self._mirrored_groups = GroupRequests(Homes(records, self.stamps))
         self._children, self.scheduler = Children(dialer, routing), Scheduler()
@@ -205,6 +208,7 @@ class StreamingNode:
             disks=NodeDisks(client.environment.disks, runtime, settings),
             keys=KeyMemory(part_bytes(settings.budget_bytes, Purpose.RECENT_KEYS)),
             groups_in=GroupHolds(self.catalog, records, self.stamps, dialer, self.leader_of).of,
+            ask_about_keys=peers_of(runtime, records, self.stamps, dialer, self.leader_of).ask,
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[object, Callable[[], None]] = {}

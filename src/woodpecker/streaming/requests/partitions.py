@@ -58,6 +58,8 @@ class ReadPoint:
     created_tick: int = 0  # tells it from channels of the same name; a restore keeps it
     tombstones_end: Position | None = None  # after the last tombstone that compaction has removed
     clean_end: Position | None = None  # the tombstones below it have no older values left
+    # The same for all partitions together. Only a compacted partition with a cut has it.
+    erased_end: Position | None = None
     # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
     originals: dict[int, int] = field(default_factory=dict)
     cuts: Sequence[GrowthCut] = ()  # those before ``position``

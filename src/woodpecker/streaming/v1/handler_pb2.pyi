@@ -550,7 +550,7 @@ class MessageCounts(_message.Message):
     def __init__(self, messages: _Optional[int] = ..., offsets: _Optional[int] = ..., recent: _Optional[int] = ...) -> None: ...
 
 class ReadPoint(_message.Message):
-    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end", "clean_end", "originals", "cuts", "counts")
+    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end", "clean_end", "erased_end", "originals", "cuts", "counts")
     class OriginalsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -567,6 +567,7 @@ class ReadPoint(_message.Message):
     CREATED_TICK_FIELD_NUMBER: _ClassVar[int]
     TOMBSTONES_END_FIELD_NUMBER: _ClassVar[int]
     CLEAN_END_FIELD_NUMBER: _ClassVar[int]
+    ERASED_END_FIELD_NUMBER: _ClassVar[int]
     ORIGINALS_FIELD_NUMBER: _ClassVar[int]
     CUTS_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
@@ -579,10 +580,11 @@ class ReadPoint(_message.Message):
     created_tick: int
     tombstones_end: _values_pb2.Position
     clean_end: _values_pb2.Position
+    erased_end: _values_pb2.Position
     originals: _containers.ScalarMap[int, int]
     cuts: _containers.RepeatedCompositeFieldContainer[_values_pb2.GrowthCut]
     counts: MessageCounts
-    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ..., counts: _Optional[_Union[MessageCounts, _Mapping]] = ...) -> None: ...
+    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., erased_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ..., counts: _Optional[_Union[MessageCounts, _Mapping]] = ...) -> None: ...
 
 class GetReadPointsRequest(_message.Message):
     __slots__ = ("partitions",)

@@ -83,7 +83,7 @@ class OverlooksAMissingMark(Marks):
         return super().kept(offset, end_offset, messages - 1) or None
 
 
-class RecordsEachPiece(compactor._Output):
+class RecordsEachPiece(compactor.Output):
     def add(self, job, cleaned, clean_offset):
         cleaned.is_last = True
         super().add(job, cleaned, clean_offset)
@@ -129,7 +129,7 @@ async def test_what_is_archived_during_a_compaction_counts_as_debt(monkeypatch):
         return await jobs(self)
 
     debts, jobs = [], compactor.Compactor._jobs
-    monkeypatch.setattr(compactor._Output, "flush", flush_late)
+    monkeypatch.setattr(compactor.Output, "flush", flush_late)
     async with a_topic() as topic:
         await topic.set_policy()
         await topic.native((b"a", b"0"))

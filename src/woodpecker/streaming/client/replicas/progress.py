@@ -8,7 +8,7 @@ from typing import NamedTuple
 from woodpecker.base.runtime.shared import SharedQuestions
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import InvalidRequest, OutOfRange
-from woodpecker.log.rules.channel_snapshots import NOTHING, SnapshotPosition
+from woodpecker.log.rules.channel_snapshots import NOTHING, SnapshotPosition, predates
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout, origin_of
@@ -44,7 +44,8 @@ def needless_tombstones(saved_at: SnapshotPosition, point: ReadPoint) -> tuple[i
     """Return below where a state that begins at a position, after a read point, needs none [C883]."""
     if saved_at != NOTHING:
         return saved_at.tombstones_end
-    ends = point.tombstones_end or NOWHERE, point.clean_end or NOWHERE
+    clean_end = point.clean_end if point.erased_end is None else point.erased_end
+    ends = point.tombstones_end or NOWHERE, clean_end or NOWHERE
     return max((end.seq, end.index) for end in ends)
 
 
@@ -147,7 +148,8 @@ class ReplicaProgress:
         """Read on from a state. The read points must have been taken before it was checked."""
         positions, known = self.positions_of(saved), dict(enumerate(saved))
         self._tombstones = [
-            needless_tombstones(known.get(at, NOTHING), point) for at, point in enumerate(points)
+            (0, 0) if predates(saved, at) else needless_tombstones(known.get(at, NOTHING), point)
+            for at, point in enumerate(points)
         ]
         self.reader = OrderedReader(
             self._env, self._lanes, self.layout, positions, self._created_ticks, self._tombstones,
@@ -263,10 +265,14 @@ class ReplicaProgress:
         self._created_ticks += [point.created_tick for point in points[len(self._created_ticks) :]]
         return points
 
-    async def verdict(self, number: int, saved_at: SnapshotPosition) -> PositionVerdict:
+    async def verdict(
+        self, number: int, saved_at: SnapshotPosition, *, is_added: bool = False
+    ) -> PositionVerdict:
         """Ask whether a partition can continue a state. Raises: Unavailable, NotFound."""
         position = position_of(saved_at, number + self.layout.first_number)
-        needless = None if saved_at == NOTHING else Boundary(*saved_at.tombstones_end)
+        needless = (
+            None if saved_at == NOTHING and not is_added else Boundary(*saved_at.tombstones_end)
+        )
         state = StatePosition(position=position, origin=position.origin, tombstones_end=needless)
         (verdict,) = await verdicts(self.layout, self.layout.partitions[number], [state])
         return verdict
@@ -275,7 +281,9 @@ class ReplicaProgress:
         """Ask that of every partition."""
         known, numbers = dict(enumerate(saved)), range(len(self.layout.partitions))
         return await in_pool(
-            lambda at: self.verdict(at, known.get(at, NOTHING)), numbers, REFRESHES_AT_ONCE
+            lambda at: self.verdict(at, known.get(at, NOTHING), is_added=predates(saved, at)),
+            numbers,
+            REFRESHES_AT_ONCE,
         )
 
     def gap_in(self, found: Sequence[PositionVerdict]) -> OutOfRange | None:

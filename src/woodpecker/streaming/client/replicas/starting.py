@@ -30,6 +30,7 @@ from woodpecker.streaming.core.bookmarks import Bookmark
 from woodpecker.streaming.core.mirror.source import WITHOUT_CUTS
 from woodpecker.streaming.core.read.replica_order import End
 from woodpecker.streaming.core.replicas.records import FILES, SnapshotHead
+from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests import ReadPoint
 from woodpecker.streaming.requests.holds import Fit
 from woodpecker.streaming.requests.replicas import SnapshotFault
@@ -121,12 +122,17 @@ class Starter:
     async def check_history(self) -> None:
         """Raise OutOfRange if compaction may have changed what led up to ``until`` [C1185]."""
         began_at = dict(enumerate(self._progress.positions_of(self._began_at)))
-        reached = zip(self._progress.positions, await self._progress.read_points(), strict=False)
+        positions, points = self._progress.positions, await self._progress.read_points()
+        reached, has_moved = (
+            zip(positions, points, strict=False),
+            _has_moved_keys(positions, points),
+        )
         for number, ((position, point), end) in enumerate(
             zip(reached, self._ends or (), strict=False)
         ):
-            if began_at.get(number, NOWHERE) < end.position and position < (
-                point.clean_end or NOWHERE
+            if began_at.get(number, NOWHERE) < end.position and (
+                position < (point.clean_end or NOWHERE)
+                or (has_moved and _reads_before_cut(began_at.get(number, NOWHERE), point))
             ):
                 raise OutOfRange(
                     f"{self._state!r} cannot rebuild the state of until={self._options.until!r}, "
@@ -366,3 +372,21 @@ class Starter:
 
 def _named(replica: str, number: int) -> str:
     return f"snapshot {number} of replica {replica!r}"
+
+
+def _has_moved_keys(positions: Sequence[Position], points: Sequence[ReadPoint]) -> bool:
+    """Whether a message beyond these positions may have removed another partition's value [C1425]."""
+    for number, point in enumerate(points):
+        if point.erased_end is None or not point.cuts:
+            continue
+        seq = positions[number].seq if number < len(positions) else 0
+        if len(points) < point.cuts[-1].count:
+            return True  # the replica of one partition cannot see how far the others are compacted
+        if max(seq, point.cuts[0].seq) < (point.clean_end or NOWHERE).seq:
+            return True
+    return False
+
+
+def _reads_before_cut(start: Position, point: ReadPoint) -> bool:
+    """Whether a read from this position needs messages that precede a partition's last cut."""
+    return any(cut.offset and start.seq < cut.seq for cut in point.cuts)

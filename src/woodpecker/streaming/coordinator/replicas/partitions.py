@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 
 from woodpecker.base.runtime.waves import in_pool
-from woodpecker.log.rules.channel_snapshots import NOTHING, SnapshotPosition
+from woodpecker.log.rules.channel_snapshots import NOTHING, SnapshotPosition, predates
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.holds import Holds
 from woodpecker.streaming.coordinator.owners import Owners
@@ -68,7 +68,8 @@ class FollowedPartitions:
             return PositionVerdict(fit=Fit.CUT_OFF, message=text)
 
         async def check(at: int) -> PositionVerdict:
-            state = StatePosition(position=Position(0))
+            needed_from = Position(0) if predates(positions, at) else None
+            state = StatePosition(position=Position(0), tombstones_end=needed_from)
             if at < len(positions) and (saved := positions[at]) != NOTHING:
                 position = position_of(saved, partition_number(records[at]))
                 end = Position(*saved.tombstones_end)

@@ -9,8 +9,8 @@ from there on. A cut for a higher number also stands for all lower ones that a p
   the number of its last cut. So all that was divided by an old number lies before the cuts.
 - [C963] A reader of the whole channel hands out nothing beyond a cut until every partition has passed
   a cut for that number or a higher one.
-- [C964] Compaction keeps the tombstones beyond a cut, because another partition may have older values
-  of their keys.
+- [C964] Compaction keeps the tombstones beyond a cut while another partition may have older values
+  of their keys. ``core/archive/moved_keys.py`` has the rules that remove those.
 - [C965] A queue that is ordered by key cannot wait for other partitions. So unless a growth is forced,
   its number is published only once the queue has finished the jobs before the cuts. The queue neither
   begins nor is reset before a message that precedes a cut.
@@ -22,7 +22,7 @@ from there on. A cut for a higher number also stands for all lower ones that a p
   then say that they are *astride* the growth, and no condition holds for them.
 """
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
 
@@ -32,12 +32,18 @@ from woodpecker.streaming.core.values import GrowthCut
 Cuts = Sequence[GrowthCut]
 """The cuts of one partition, oldest first."""
 
-_SEQ = attrgetter("seq")
+_SEQ, _OFFSET = attrgetter("seq"), attrgetter("offset")
 
 
 def count_at(cuts: Cuts, seq: int) -> int:
     """Return the number by which keys are divided at a seq, or 0 if no cut lies before it."""
     passed = bisect_left(cuts, seq, key=_SEQ)
+    return cuts[passed - 1].count if passed else 0
+
+
+def count_of_offset(cuts: Cuts, offset: int) -> int:
+    """Return the same as ``count_at`` for the message at an offset."""
+    passed = bisect_right(cuts, offset, key=_OFFSET)
     return cuts[passed - 1].count if passed else 0
 
 

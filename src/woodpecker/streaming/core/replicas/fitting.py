@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from itertools import chain, repeat
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.log.rules.channel_snapshots import NOTHING, SnapshotPosition
+from woodpecker.log.rules.channel_snapshots import NOTHING, SnapshotPosition, predates
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.read.start import ChannelStart, lacks_tombstone, stored_start
@@ -67,11 +67,16 @@ class Followed:
     def continues(self, positions: Positions) -> bool:
         """Whether a replica can go on from these positions."""
         fits = (bounds.continues(at) for bounds, at in self._paired(positions))
-        return len(positions) <= len(self.partitions) and all(fits)
+        return (
+            len(positions) <= len(self.partitions)
+            and all(fits)
+            and not self._lacks_added(positions)
+        )
 
     def has_passed(self, positions: Positions) -> bool:
         """Whether some partition has removed something that follows these positions."""
-        return any(bounds.has_passed(at) for bounds, at in self._paired(positions))
+        passed = (bounds.has_passed(at) for bounds, at in self._paired(positions))
+        return any(passed) or self._lacks_added(positions)
 
     def ends_before(self, positions: Positions) -> bool:
         """Whether a state at these positions is from a later moment."""
@@ -85,6 +90,13 @@ class Followed:
             for bounds, at in self._paired(positions)
         )
         return self.continues(positions) or (self.ends_before(positions) and not any(is_cut_off))
+
+    def _lacks_added(self, positions: Positions) -> bool:
+        """Whether a partition that was added after a state has removed a tombstone."""
+        return any(
+            bounds is not None and predates(positions, number) and any(bounds.tombstones_end)
+            for number, bounds in enumerate(self.partitions)
+        )
 
     def _paired(self, positions: Positions) -> list[tuple[Bounds, SnapshotPosition]]:
         pairs = zip(self.partitions, chain(positions, repeat(NOTHING)), strict=False)

@@ -22,8 +22,8 @@ from woodpecker.streaming.core.archive.compaction import (
 from woodpecker.streaming.core.archive.key_map import KeyMap
 from woodpecker.streaming.core.archive.marks import Marks
 from woodpecker.streaming.core.archive.merging import slice_bytes_of
+from woodpecker.streaming.core.archive.moved_keys import is_stray, kept_from
 from woodpecker.streaming.core.archive.records import Policy, Slice
-from woodpecker.streaming.core.channels.growth import tombstones_kept_from
 from woodpecker.streaming.core.removal import NOT_HELD, Limit, Removal
 from woodpecker.streaming.node.archive.keyed_entries import KafkaEntry, NativeEntry, open_entry
 from woodpecker.streaming.node.archive.pace import ArchivePace
@@ -66,8 +66,8 @@ class Cleaned:
 def tombstone_limit(leader: PchannelLeader, vcid: int) -> Limit:
     """Return how far a channel's tombstones may be removed now. The holds must be loaded."""
     limit = limit_for(leader, vcid, Removal.TOMBSTONES)
-    cuts = leader.sequencer.fold.growths.of(vcid)
-    return structs.replace(limit, offset=tombstones_kept_from(cuts, limit.offset))
+    cuts, erasure = leader.sequencer.fold.growths.of(vcid), leader.archive.erasures.get(vcid)
+    return structs.replace(limit, offset=kept_from(cuts, erasure, limit.offset))
 
 
 class CompactionPass:
@@ -100,6 +100,10 @@ class CompactionPass:
         self._unreadable_offset = next(unreadable, 1 << 63)
         self._last_offset = archive.slices[-1].end_offset - 1 if archive.slices else -1
         self._end_offset = NOT_HELD
+        self._cuts = leader.sequencer.fold.growths.of(vcid)
+        self._erasure = leader.archive.erasures.get(vcid)
+        # A later cut lies beyond all that is archived now.
+        self._kept_from = kept_from(self._cuts, self._erasure, NOT_HELD)
         self._work = 0
 
     async def run(self, due: Due, most_keys: int) -> AsyncGenerator[Cleaned]:
@@ -168,7 +172,8 @@ class CompactionPass:
         leader, vcid = self._leader, self._vcid
         cleaned, writer, weight = Cleaned(of), leader.archive.new_slice(vcid), 0
         full_weight = piece_weight(of, slice_bytes_of(leader.sequencer.fold, vcid, leader.settings))
-        limit = tombstone_limit(leader, vcid)
+        # Other partitions are waited for offset by offset, because a busy slice never ends below that.
+        limit = limit_for(leader, vcid, Removal.TOMBSTONES)
         is_expired = has_expired(of, self._policy, leader.sequencer.age_clock_us, limit)
         async with aclosing(self._entries(of)) as blocks:
             async for entries in blocks:
@@ -205,6 +210,11 @@ class CompactionPass:
         if kept is None:
             opened = open_entry(entry)
             kept = await self._judge(entry, opened, keys, cleaned, is_expired=is_expired)
+        return await self._rest_of(entry, kept, opened)
+
+    async def _rest_of(
+        self, entry: Entry, kept: bytes, opened: KafkaEntry | NativeEntry | None = None
+    ) -> Entry | None:
         if 0 not in kept:
             return entry
         rest = None
@@ -231,7 +241,13 @@ class CompactionPass:
                     kept.append(True)
                 elif is_superseded(offset, keys.get(record.key)):
                     kept.append(False)
-                elif not record.is_tombstone or self._keeps(offset, cleaned, is_expired=is_expired):
+                elif (
+                    not record.is_tombstone
+                    or is_stray(record.key, offset, self._cuts, self._erasure)
+                    or self._keeps(
+                        offset, cleaned, is_expired=is_expired and offset < self._kept_from
+                    )
+                ):
                     kept.append(True)
                 else:
                     kept.append(False)

@@ -39,7 +39,9 @@ CHANNELS_A_TURN = 50
 
 
 @dataclass(frozen=True, slots=True)
-class _Job:
+class Job:
+    """The slices of one channel that are to be rewritten."""
+
     vcid: int
     policy: Policy
     due: Due
@@ -48,6 +50,29 @@ class _Job:
     @property
     def size_bytes(self) -> int:
         return sum(slice_.size_bytes for slice_ in self.due.to_read)
+
+
+def room_for(leader: PchannelLeader, jobs: list[Job], wanted_keys: int) -> tuple[int, int]:
+    """Return how many keys each job may map, and the memory for them and the slices held."""
+    settings = leader.settings
+    largest_bytes = max(
+        max(slice_.size_bytes, slice_.content_bytes) for job in jobs for slice_ in job.due.to_read
+    )
+    held_bytes = min(sum(job.size_bytes for job in jobs), settings.archive_object_bytes)
+    slices_bytes = 2 * max(held_bytes, largest_bytes // MOST_SLICES)
+    keys = min(
+        wanted_keys,
+        settings.compaction_max_keys,
+        most_keys(part_bytes(settings.budget_bytes, Purpose.TIDYING), slices_bytes),
+    )
+    return keys, tables_bytes(keys) + slices_bytes
+
+
+def passes_hold(leader: PchannelLeader, job: Job) -> bool:
+    """Whether somebody needs older values that a job may remove. The hold may be new [C1420]."""
+    limit = limit_for(leader, job.vcid, Removal.OLD_VALUES)
+    end = min(job.held_from, cut_after(job.due.to_read[-1]).removed_end)
+    return bool(job.due.dirty) and limit.keeps(end, job.due.end_offset)
 
 
 class Compactor:
@@ -68,7 +93,8 @@ class Compactor:
         due, debt = await self._jobs(), leader.archive.figures.compacting
         debt.set(sum(job.size_bytes for job in due))
         for jobs in in_portions(due, most_bytes):
-            keys, memory_bytes = self._room_for(jobs)
+            wanted = max(sum(slice_.messages for slice_ in job.due.dirty) for job in jobs)
+            keys, memory_bytes = room_for(leader, jobs, wanted)
             async with (
                 leader.context.archive_budget.tidying,
                 leader.context.budget.memory.reserve(Purpose.TIDYING, memory_bytes),
@@ -77,31 +103,14 @@ class Compactor:
                 if sum(job.size_bytes for job in jobs) <= most_bytes:
                     slices = (slice_ for job in jobs for slice_ in job.due.to_read)
                     loaded = await leader.archive.read_many(slices)
-                with _Output(leader, self._pace) as output:
+                with Output(leader, self._pace) as output:
                     for job in jobs:
                         await self._compact(job, keys, loaded, output)
                     await output.flush()
             # What has become due meanwhile counts too, or the pace would drop while it piles up.
             debt.set(sum(job.size_bytes for job in await self._jobs()))
 
-    def _room_for(self, jobs: list[_Job]) -> tuple[int, int]:
-        """Return how many keys each job may map, and the memory for them and the slices held."""
-        settings = self._leader.settings
-        largest_bytes = max(
-            max(slice_.size_bytes, slice_.content_bytes)
-            for job in jobs
-            for slice_ in job.due.to_read
-        )
-        held_bytes = min(sum(job.size_bytes for job in jobs), settings.archive_object_bytes)
-        slices_bytes = 2 * max(held_bytes, largest_bytes // MOST_SLICES)
-        keys = min(
-            max(sum(slice_.messages for slice_ in job.due.dirty) for job in jobs),
-            settings.compaction_max_keys,
-            most_keys(part_bytes(settings.budget_bytes, Purpose.TIDYING), slices_bytes),
-        )
-        return keys, tables_bytes(keys) + slices_bytes
-
-    async def _jobs(self) -> list[_Job]:
+    async def _jobs(self) -> list[Job]:
         sequencer, jobs = self._leader.sequencer, []
         self._held = {
             vcid: at for vcid, at in self._held.items() if vcid in sequencer.fold.policies
@@ -115,7 +124,7 @@ class Compactor:
                 await self._pace.rest()
         return sorted(jobs, key=lambda job: job.size_bytes)
 
-    async def _job(self, vcid: int, policy: Policy) -> _Job | None:
+    async def _job(self, vcid: int, policy: Policy) -> Job | None:
         leader, pressed = self._leader, policy
         archives, now_us = leader.sequencer.fold.archives, leader.sequencer.age_clock_us
         if leader.disk.room.is_tight and policy.min_dirty_ratio > TIGHT_DIRTY_RATIO:
@@ -128,7 +137,7 @@ class Compactor:
         end_offset = min(limit.offset, await self._offset_at(vcid, limit.position))
         tombstones = tombstone_limit(leader, vcid)
         due = what_is_due(archives.of(vcid), pressed, now_us, tombstones, end_offset)
-        return None if due is None else _Job(vcid, policy, due, limit.position)
+        return None if due is None else Job(vcid, policy, due, limit.position)
 
     async def _offset_at(self, vcid: int, position: tuple[int, int]) -> int:
         """Return the offset of a hold's position, but at most the end of the archive."""
@@ -147,7 +156,7 @@ class Compactor:
         return known[1]
 
     async def _compact(
-        self, job: _Job, keys: int, loaded: Mapping[tuple[int, int], memoryview], output: _Output
+        self, job: Job, keys: int, loaded: Mapping[tuple[int, int], memoryview], output: Output
     ) -> None:
         self._pace.start()
         compaction = CompactionPass(self._leader, self._pace, job.vcid, job.policy, loaded)
@@ -175,7 +184,7 @@ class _Pending:
         tombstones_ends: for each old slice, where the last tombstone that it loses ends.
     """
 
-    job: _Job
+    job: Job
     clean_offset: int = 0
     slices: dict[tuple[int, int], list[tuple[Slice, bool]]] = field(default_factory=dict)
     pieces: list[tuple[Slice, bool]] = field(default_factory=list)
@@ -197,7 +206,7 @@ class _Pending:
             yield run
 
 
-class _Output(ExitStack):
+class Output(ExitStack):
     """Collects the results of compactions in objects, and records them channel by channel."""
 
     def __init__(self, leader: PchannelLeader, pace: ArchivePace) -> None:
@@ -209,7 +218,7 @@ class _Output(ExitStack):
         self._written: list[NewObject] = []
         self._pending: dict[int, _Pending] = {}
 
-    def add(self, job: _Job, cleaned: Cleaned, clean_offset: int) -> None:
+    def add(self, job: Job, cleaned: Cleaned, clean_offset: int) -> None:
         """Take the result for the channel's next slice or piece."""
         old, writer = cleaned.old, cleaned.writer
         pending = self._pending.setdefault(job.vcid, _Pending(job))
@@ -244,7 +253,7 @@ class _Output(ExitStack):
         await store.write(self._new, self._pace)
         # Only listed slices are named, so the policy alone decides, and it admits either all of a
         # channel's replacements or none [C62].
-        held = {vcid for vcid, waiting in pending.items() if self._passes_new_hold(waiting.job)}
+        held = {vcid for vcid, waiting in pending.items() if passes_hold(self._leader, waiting.job)}
         changes = [one for vcid in pending if vcid not in held for one in self._replacements(vcid)]
         policies = {vcid: waiting.job.policy for vcid, waiting in pending.items()}
         admitted = store.replace(changes, [*self._written, self._new], policies)
@@ -252,12 +261,6 @@ class _Output(ExitStack):
         self._new = self.enter_context(store.new_object())
         self._pending, self._written, self.is_full = {}, [], False
         return held | ({change.vcid for change in changes} - {change.vcid for change in admitted})
-
-    def _passes_new_hold(self, job: _Job) -> bool:
-        """Whether somebody has begun to need older values since the job was made [C1420]."""
-        limit = limit_for(self._leader, job.vcid, Removal.OLD_VALUES)
-        end = min(job.held_from, cut_after(job.due.to_read[-1]).removed_end)
-        return bool(job.due.dirty) and limit.keeps(end, job.due.end_offset)
 
     def _replacements(self, vcid: int) -> Iterator[Replacement]:
         """Yield one for each run of adjacent slices, leaving out those that have expired."""

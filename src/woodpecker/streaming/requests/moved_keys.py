@@ -1,0 +1,62 @@
+"""The requests by which the partitions of a compacted channel remove moved keys [C1425, C1426]."""
+
+from collections.abc import Sequence
+
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.streaming.requests.base import Callers, Request, Service, declare
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ErasureReport:
+    """Describes those of a channel's partitions that are in one log and have its last cut.
+
+    Attributes:
+        numbers, clean_offsets: those partitions, and how far each is compacted.
+        counts: the numbers of partitions that their cuts name.
+        cleared: for each partition of the channel, below where its tombstones delete nothing in them.
+    """
+
+    numbers: Sequence[int] = ()
+    clean_offsets: Sequence[int] = ()
+    counts: Sequence[int] = ()
+    cleared: Sequence[int] = ()
+
+
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetErasure(Request[ErasureReport]):
+    """Asks a log about ``vcids``, which are all partitions of one channel in their order."""
+
+    pchannel: str
+    vcids: Sequence[int] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MovedKeys:
+    """The messages below the offset ``end``, as columns. ``counts`` names the cut before each."""
+
+    end: int = 0
+    keys: Sequence[bytes] = ()
+    counts: Sequence[int] = ()
+    tombstones: Sequence[bool] = ()
+
+
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListMovedKeys(Request[MovedKeys]):
+    """Partition ``asker`` wants the keys of partition ``number`` that matter to it.
+
+    Attributes:
+        first, end: a range of compacted offsets, of which the reply may cover only the beginning.
+        first_count, counts: the channel's numbers of partitions before its first cut, and at each.
+    """
+
+    pchannel: str
+    vcid: int
+    number: int
+    asker: int
+    first: int
+    end: int
+    most_keys: int
+    first_count: int = 0
+    counts: Sequence[int] = ()
