@@ -424,3 +424,21 @@ async def test_a_producer_whose_coordinator_stays_away_gets_only_errors_that_it_
         assert not await producer.end()
         assert await state_of(cluster) == ([b"1"], [b"1"], 1)
         assert (await wire.ask(find)).host == (await cluster.leading("p0")).name
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+@on_virtual_time
+async def test_ticks_that_follow_another_log_shorten_no_timeout(is_moved):
+    async with a_cluster() as cluster:
+        producer = await a_producer(cluster, timeout_ms=20_000)
+        await producer.write(b"1", 1)
+        sequencer = (await cluster.leading("p0")).leader("p0").sequencer
+        now_us = cluster.runtime.now_us()
+        sequencer.follow_clock(now_us + 400 * 86_400_000_000, now_us)
+        await a_producer(cluster, "other")
+        if is_moved:
+            await cluster.move("p0", "n1")
+        await cluster.runtime.sleep_ms(15_000)
+        assert await cluster.offset() == UNSTABLE
+        await cluster.runtime.sleep_ms(10_000)
+        assert await producer.end() is Error.PRODUCER_FENCED

@@ -215,7 +215,7 @@ class SequencedState:
 
     def idle_groups(self) -> dict[str, Group]:
         """Return the groups that have not been used for a long time."""
-        return idle(self._fold.groups, self._sequencer.next_tick)
+        return idle(self._fold.groups, self._sequencer.age_clock_us)
 
     def has_pending_offsets(self, group: str) -> bool:
         """Return whether an open transaction has offsets of a group."""

@@ -135,6 +135,15 @@ async def test_groups_that_nobody_needs_go(monkeypatch: pytest.MonkeyPatch):
 
 
 @on_virtual_time
+async def test_ticks_that_follow_another_log_make_no_group_idle():
+    async with one_home() as (cluster, _, groups):
+        log, now_us = groups.log_of("g"), cluster.runtime.now_us()
+        await log.commit("g", {1: Committed(offset=5, leader_epoch=-1, metadata="")})
+        log.leader.sequencer.follow_clock(now_us + 2 * rules.KEPT_US, now_us)
+        assert not log.leader.sequenced.idle_groups()
+
+
+@on_virtual_time
 async def test_homes_stay_when_logs_are_added():
     async with one_home() as (cluster, member, _):
         await cluster.admin.change(

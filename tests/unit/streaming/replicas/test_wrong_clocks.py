@@ -59,7 +59,7 @@ def test_a_member_with_a_wrong_clock_neither_stalls_replicas_nor_puts_ticks_ahea
         if error_us > 0:
             await cluster.grow(2)
             cluster.start("n2", clock_error_us=error_us)
-        # One that is behind is alone at first, so nobody can tell, and it keeps its logs.
+        # One that is behind is alone at first, so nobody can tell, and it gets logs.
         await cluster.client.create_channel("rows", own_log=True)
         await cluster.grow()
         rows = await cluster.client.alter_channel("rows", partitions=4)
@@ -96,3 +96,38 @@ def test_a_replica_says_why_it_waits_if_the_coordinator_cannot_help(monkeypatch,
     monkeypatch.setattr(Changes, "align", refuse)
     run_cluster(scenario, members=1)
     assert caplog.text.count("a replica lags, because the ticks of its partitions are 30 s") == 1
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_ticks_that_are_years_ahead_expire_nothing_early_in_other_logs(is_restarted):
+    async def scenario(cluster):
+        rows, (ahead, other) = await grown(cluster)
+        await cluster.client.alter_channel("rows", retention_age_s=3_600)
+        await put(rows.partition(1), b"old", "0")
+        shift_ticks(ahead, 20_000 * HOUR_US)
+        async with rows.replica(Rows().apply) as replica:
+            await replica.wait_for(await put(rows.partition(0), b"key", "1"))
+        await put(rows.partition(1), b"new", "2")
+        if is_restarted:
+            cluster.kill("n0")
+            await cluster.grow()
+        await asyncio.sleep(150)
+
+        sequencer, now_us = cluster.leaders[other.name].sequencer, cluster.town.runtime.now_us()
+        assert sequencer.clock_us > now_us + 19_000 * HOUR_US
+        assert sequencer.age_clock_us <= now_us  # which compaction also goes by
+        assert (await rows.partition(1).count()).messages == 2
+
+    run_cluster(scenario, members=1)
+
+
+def test_a_log_that_catches_up_with_the_clock_ages_nothing():
+    async def scenario(cluster):
+        _, (behind, _) = await grown(cluster)
+        shift_ticks(behind, -50_000_000)
+        sequencer, now_us = behind.sequencer, cluster.town.runtime.now_us()
+        before_us = sequencer.age_clock_us
+        sequencer.follow_clock(now_us, now_us)
+        assert sequencer.age_clock_us == before_us
+
+    run_cluster(scenario, members=1)

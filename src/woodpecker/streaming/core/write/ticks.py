@@ -151,7 +151,9 @@ class OwnerClock:
         if behind_us <= 0:
             return self
         ticking = TickClock.of_term(tick, monotonic_us=monotonic_us, wall_us=usual_us)
-        if behind_us <= FAR_US:
+        # Ages ignore whatever lies beyond the wall clock, but they would notice a move up to it.
+        lag_us = min(tick, usual_us) - self.ticking.read(monotonic_us)
+        if behind_us <= FAR_US and lag_us <= AGREED_WITHIN_US:
             return replace(self, ticking=ticking)
         return self._jumped(ticking, behind_us, monotonic_us)
 
