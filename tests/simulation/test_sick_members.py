@@ -89,7 +89,7 @@ def test_mode_quorum_keeps_flowing_through_an_outage_of_the_bucket():
 def test_a_healthy_cluster_makes_no_probe_even_if_a_clock_jumps_or_a_journal_hangs():
     def prepare(course):
         machines, at_ms = course.town.machines, course.town.loop.at_ms
-        at_ms(25_000, lambda: setattr(machines["n1.0"].runtime, "clock_error_us", 600_000_000))
+        at_ms(25_000, lambda: setattr(machines["n1.0"].runtime, "clock_error_us", 240_000_000))
         at_ms(55_000, lambda: setattr(machines["n1.0"].runtime, "clock_error_us", 0))
         at_ms(25_000, lambda name: machines[name].process.stop(), "j1.0")
         at_ms(55_000, lambda name: machines[name].process.wake(), "j1.0")

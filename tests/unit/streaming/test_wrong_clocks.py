@@ -4,6 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
+import pytest
 from tests.unit.streaming.node.kit import Cluster
 
 from woodpecker.server.findings.attention import needs_of
@@ -73,16 +74,20 @@ async def test_a_clock_that_is_wrong_for_a_moment_leaves_no_trace():
         assert abs(await send(channel) - clocks["m0"].now_us()) < MINUTE_US
 
 
+@pytest.mark.parametrize(
+    ("jump_us", "notice"),
+    [(4 * MINUTE_US, "4 min behind"), (8 * HOUR_US, "sick: its clock is 28,800 s ahead")],
+)
 @on_virtual_time
-async def test_an_owner_does_not_follow_a_jump_that_the_other_members_do_not_see():
+async def test_an_owner_does_not_follow_a_jump_that_the_other_members_do_not_see(jump_us, notice):
     stores = Cluster()
     async with service(stores, members=3) as (client, clocks):
         channel = await client.create_channel("events")
         (pchannel,) = (await state_of(client)).pchannels
-        clocks[pchannel.node].clock_jump_us = 8 * HOUR_US
+        clocks[pchannel.node].clock_jump_us = jump_us
         await asyncio.sleep(30)
         assert abs(await send(channel) - stores.runtime.now_us()) < MINUTE_US
-        assert "8.0 h behind" in await needs(client)
+        assert notice in await needs(client)
 
 
 @on_virtual_time

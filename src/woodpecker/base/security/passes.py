@@ -10,6 +10,7 @@ An eavesdropper can replay that one call for ``LIFE_MS``. Only TLS prevents this
 """
 
 import hmac
+import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Sequence
 from dataclasses import field
@@ -30,6 +31,7 @@ _LONGEST = 2048
 _HASH = "sha256"
 # Versions that decode no names allow only these besides what `quote` leaves alone anyway.
 _PLAIN = ":@+="
+_SKEW = re.compile(r"the clocks differ by (\d{1,16}) s: the caller's is (ahead|behind)")
 
 
 class BadPass(Exception):
@@ -133,6 +135,21 @@ def read(value: str, path: str) -> Shown:
     if not proofs or any(len(proof) != sha256().digest_size for proof in proofs):
         raise BadPass("the header's proof is incomplete")
     return Shown(user=user, at_ms=int(at), text=_text(user, int(at), path), proofs=proofs)
+
+
+def skew_text(ahead_ms: int) -> str:
+    """Return the refusal of a signature whose time is this far ahead of the server's."""
+    side = "ahead of" if ahead_ms > 0 else "behind"
+    return (
+        f"the clocks differ by {abs(ahead_ms) / 1000:.0f} s: the caller's is {side} the server's. "
+        "Correct the one that is wrong"
+    )
+
+
+def skew_ms_in(message: str) -> int | None:
+    """Return the argument of a ``skew_text`` in this message. gRPC delivers only that text."""
+    found = _SKEW.search(message)
+    return None if found is None else int(found[1]) * (1000 if found[2] == "ahead" else -1000)
 
 
 def stored_pass(given: SigningKey) -> StoredKey:

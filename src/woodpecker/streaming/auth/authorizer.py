@@ -107,6 +107,7 @@ class Principal:
         is_proxied: whether the console is asking for a visitor, whose host is unknown.
         is_forwarded: whether a member is asking for this caller. ``key`` is then the member's.
         token: the OAuth token, if that was the credential.
+        clock_problem: why its signature did not count, if an open service admits it nevertheless.
     """
 
     who: Who = ANYBODY
@@ -117,6 +118,7 @@ class Principal:
     is_proxied: bool = False
     is_forwarded: bool = False
     token: VerifiedToken | None = None
+    clock_problem: str = ""
 
     def acting_for(self, caller: Principal | None) -> Principal:
         """Return the principal of a request that this one says it forwards for ``caller``.
@@ -511,7 +513,7 @@ class Authorizer:
         if self._is_outdated:
             raise Refused(outdated())
         if self.is_open:
-            return Principal()
+            return Principal(clock_problem="" if passes.skew_ms_in(why) is None else why)
         if self.is_only_guarded and not shown:
             why = GUARDED
         text = why or f"the token of this cluster is missing or wrong: {HOW_TO_SHOW}"
@@ -526,8 +528,7 @@ class Authorizer:
             return None, f"the authorization header cannot be read: {error}"
         now_ms = self._runtime.now_us() // 1000
         if not found.is_timely(now_ms):
-            seconds = (found.at_ms - now_ms) / 1000
-            return None, f"the clocks differ by {seconds:.0f} s: correct the client's clock"
+            return None, passes.skew_text(found.at_ms - now_ms)
         if not found.user:
             key = found.fits(key for key, _ in self._secrets())
             return (None if key is None else Principal(who=MEMBER, key=key.stored)), ""

@@ -52,6 +52,7 @@ class CoordinatorContext:
         epoch: the number of this term.
         may_decide: returns whether this coordinator may still make decisions.
         on_deposed: is called with the reason when another coordinator has taken over.
+        on_outvoted: is called with the reason while most members disagree with its clock.
         probe: asks other members whether they reach a node.
         refuses: detects nodes that are certainly gone.
         mode_problem: says why the store cannot serve a mode, or returns "".
@@ -73,6 +74,7 @@ class CoordinatorContext:
     may_decide: Callable[[], bool]
     on_deposed: Callable[[str], None]
     probe: ReachabilityProbe
+    on_outvoted: Callable[[str], None] = lambda _: None
     refuses: Refuses = never
     mode_problem: ModeProblem = no_problem
     journals: Journals = no_journals

@@ -6,7 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
-from woodpecker.streaming.core.cluster import sickness
+from woodpecker.streaming.core.cluster import clocks, sickness
+from woodpecker.streaming.core.cluster.clocks import MemberClock
 from woodpecker.streaming.core.cluster.fleet import Node, NodeHealth
 from woodpecker.streaming.core.cluster.health import BrokenLink, HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.sickness import Findings, Vitals
@@ -41,7 +42,7 @@ class Examiner:
         self._runtime = context.runtime
         self._membership = membership
         self._level = level
-        self._began_ms = self._runtime.monotonic_ms()
+        self._began_ms = self._on_time_ms = self._runtime.monotonic_ms()
         self._findings = Findings()
         self.broken_links: Sequence[BrokenLink] = ()
         self.store_fault = ""
@@ -71,7 +72,8 @@ class Examiner:
     def _examine(self) -> None:
         now_ms, before = self._runtime.monotonic_ms(), self._findings.sick
         nodes = [node for node in self._membership.fleet.nodes.values() if node.record.is_up]
-        members, links = self._vitals(nodes, now_ms), self._links(nodes, now_ms)
+        members = self._vitals(nodes, self._check_clocks(nodes, now_ms), now_ms)
+        links = self._links(nodes, now_ms)
         found = self._findings = sickness.judged(self._findings, members, links, now_ms)
         sick = found.sick
         self.broken_links = found.lasting_links(now_ms)
@@ -95,7 +97,24 @@ class Examiner:
         else:
             _log.info("member %s may lead logs again", member)
 
-    def _vitals(self, nodes: Sequence[Node], now_ms: float) -> Mapping[str, Vitals]:
+    def _check_clocks(self, nodes: Sequence[Node], now_ms: float) -> Mapping[str, str]:
+        """Return the faults of the members' clocks, and ask to resign if ours has a lasting one."""
+        known = {
+            _member(node): MemberClock(off_us=node.clock_off_us, refuses=node.refuses(now_ms))
+            for node in nodes
+            if node.is_heard(now_ms) or node.refuses(now_ms)
+        }
+        alive = {_member(node) for node in nodes if self._is_alive(node)}
+        majority_us = clocks.majority_off_us(known.values(), len(alive | known.keys()))
+        if not (fault := clocks.own_fault(majority_us)):
+            self._on_time_ms = now_ms
+        elif now_ms - self._on_time_ms >= clocks.OUTVOTED_MS:
+            self._context.on_outvoted(fault)
+        return clocks.clock_faults(known, majority_us)
+
+    def _vitals(
+        self, nodes: Sequence[Node], clock_faults: Mapping[str, str], now_ms: float
+    ) -> Mapping[str, Vitals]:
         eligible = self._membership.fleet.eligible(now_ms, self._level())
         members: dict[str, list[Node]] = defaultdict(list)
         for node in nodes:
@@ -112,6 +131,7 @@ class Examiner:
                     worker.record.address == self._context.address for worker in workers
                 ),
                 is_old=any(map(_is_old, workers)),
+                clock_fault=clock_faults.get(name, ""),
             )
             for name, workers in members.items()
         }

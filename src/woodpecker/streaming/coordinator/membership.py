@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
 from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.security.passes import skew_ms_in
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.coordinator.context import CoordinatorContext
@@ -354,6 +355,11 @@ class Membership:
                     frame = await stream.receive()
         except (Refused, TimeoutError) as error:
             _log.debug("node %s does not answer: %s", record.node, error)
+            if (ahead_ms := skew_ms_in(str(error))) is not None:
+                now_ms, off_us = self._runtime.monotonic_ms(), -1000 * ahead_ms
+                self.fleet = fleet.refused(
+                    self.fleet, record.node, record.incarnation, now_ms, off_us
+                )
         finally:
             stream.cut()
         return was_heard

@@ -8,6 +8,7 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import cast
 
 from woodpecker.base.runtime.runtime import Runtime
@@ -41,7 +42,7 @@ from woodpecker.streaming.coordinator.context import (
 from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLogs
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
 from woodpecker.streaming.core.access.grants import Rules
-from woodpecker.streaming.core.cluster import election
+from woodpecker.streaming.core.cluster import clocks, election
 from woodpecker.streaming.core.cluster.reachability import SILENT_MS
 from woodpecker.streaming.core.features import level_problem
 from woodpecker.streaming.core.records import CoordinatorRecord
@@ -131,6 +132,9 @@ class Coordinator:
         self._is_missed = asyncio.Event()  # set when a client looks for the leader here
         self._leadership: CoordinatorTerm | None = None
         self._has_resigned = False
+        # The last term that it has given up because of its clock, and when.
+        self._yielded_epoch: int | None = None
+        self._yielded_ms = -math.inf
         self._term_ends = asyncio.Event()
         self._scope = Scope(self._runtime)
         self.fault: WoodpeckerError | None = None
@@ -155,6 +159,21 @@ class Coordinator:
         """Abdicate and never stand again, but keep telling clients who leads."""
         self._has_resigned = True
         self._end_term()
+
+    def _yield(self, epoch: int, reason: str) -> None:
+        """Abdicate because of a wrong clock, and let others stand first [C1703]."""
+        now_ms = self._runtime.monotonic_ms()
+        may_resign = clocks.may_resign(
+            epoch, resigned_epoch=self._yielded_epoch, since_ms=now_ms - self._yielded_ms
+        )
+        if may_resign and not self._term_ends.is_set():
+            _log.warning("coordinator %d at %s steps down: %s", epoch, self._address, reason)
+            self._yielded_epoch, self._yielded_ms = epoch, now_ms
+            self._end_term()
+
+    @property
+    def _is_yielding(self) -> bool:
+        return self._runtime.monotonic_ms() - self._yielded_ms < clocks.YIELD_MS
 
     def _end_term(self) -> None:
         self._term_ends.set()
@@ -228,7 +247,7 @@ class Coordinator:
                 await self._look()
                 self.fault = None
                 is_free = await self._may_stand()
-                may_stand = is_free or await self._may_stand_early()
+                may_stand = not self._is_yielding and (is_free or await self._may_stand_early())
                 if may_stand and await self._knows_features() and not self._has_resigned:
                     await self._lead(beats_count=is_free)
             except _Overtaken:
@@ -388,6 +407,7 @@ class Coordinator:
                 )
             ),
             on_deposed=end,
+            on_outvoted=partial(self._yield, epoch),
             probe=self._probe,
             refuses=self._refuses,
             mode_problem=self._mode_problem,

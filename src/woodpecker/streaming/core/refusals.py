@@ -14,6 +14,7 @@ GROWN = "grown"  # a reason of INVALID, which sets ``actual`` to the new number 
 CONDITIONAL = "conditional"  # a reason of INVALID and DENIED: only the conditions are at fault
 STRAY_KEY = "stray key"  # a reason of INVALID, which sets ``actual`` to the number of partitions
 FOREIGN = "foreign position"  # a reason of INVALID, which also sets ``earliest``
+MEMBERS_ONLY = "members only"  # a reason of DENIED: the request needs a member's signature
 CUT_OFF = "cut off"  # a reason of OUT_OF_RANGE: the position is not in this log's history
 
 

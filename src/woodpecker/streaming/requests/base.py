@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.permissions import Action
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.refusals import MEMBERS_ONLY, ErrorCode, Refusal, Refused
 
 
 class Request[Reply]:
@@ -102,7 +102,7 @@ def declaration_of(request: Request[Any]) -> Declaration:
 def members_only() -> Refused:
     """Return the error for a request that only processes of the cluster may send."""
     text = "only processes that have this cluster's secret may send this request"
-    return Refused(Refusal(kind=ErrorCode.DENIED, message=text))
+    return Refused(Refusal(kind=ErrorCode.DENIED, message=text, reason=MEMBERS_ONLY))
 
 
 def not_served(what: str) -> Refused:

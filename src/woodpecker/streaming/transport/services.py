@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from enum import StrEnum
 from typing import Any
 
@@ -9,7 +10,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.scheduler import Kind, Scheduler
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import ask_as
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.refusals import MEMBERS_ONLY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import (
     AssignmentServer,
     HandlerServer,
@@ -103,7 +104,13 @@ class Services:
         """
         if self.authorizer is None:
             return await self._answer(request)
-        reply: Reply = await ask_as(self.authorizer, PRINCIPAL.get(), request, self._answer)
+        principal = PRINCIPAL.get()
+        try:
+            reply: Reply = await ask_as(self.authorizer, principal, request, self._answer)
+        except Refused as error:
+            if error.refusal.reason == MEMBERS_ONLY and principal.clock_problem:
+                raise Refused(replace(error.refusal, message=principal.clock_problem)) from None
+            raise
         return reply
 
     async def _answer[Reply](self, request: Request[Reply]) -> Reply:

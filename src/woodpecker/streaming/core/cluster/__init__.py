@@ -5,7 +5,7 @@ A member that runs but cannot do its work steps aside. When a node's work stalls
 frames. ``streaming/coordinator/examining.py`` then has the other members probe too, and
 ``sickness.py`` decides who is sick. A sick member is left out of ``Fleet.fit`` and drained.
 Verdicts are never stored, because a sick coordinator could not write them. The nodes remember them
-for its successor.
+for its successor. ``clocks.py`` finds the members whose clocks are wrong, which are sick too.
 
 Each node measures what its requests cost (``streaming/node/billing.py``) and learns the other
 nodes' costs from the coordinator. ``bill.py`` divides the cost limit among the busy logs, and

@@ -50,6 +50,7 @@ class Node:
         missed_ms: since when the attempts to reach it have been failing.
         lapsed_ms: since when its session has counted as expired.
         buried: whether it was declared GONE and has not been seen alive since.
+        refused_ms: when it last refused the coordinator's signature because their clocks differ.
         health: what its newest Status frame said about its probes.
         is_stopping: whether that frame said that its process is shutting down.
     """
@@ -63,6 +64,7 @@ class Node:
     buried: bool = False
     deserted: bool = False  # its address refuses connections, or no member reaches it
     clock_off_us: int = 0
+    refused_ms: float | None = None
     health: HealthReport | None = None
     is_stopping: bool = False
 
@@ -75,6 +77,10 @@ class Node:
     def is_heard(self, now_ms: float) -> bool:
         """Return whether its Status stream has delivered a frame recently."""
         return self.heard_ms is not None and now_ms - self.heard_ms < HEARD_MS
+
+    def refuses(self, now_ms: float) -> bool:
+        """Return whether it has recently refused the coordinator because their clocks differ."""
+        return self.refused_ms is not None and now_ms - self.refused_ms < LONG_UNHEARD_MS
 
     def missed_for_ms(self, now_ms: float) -> float:
         """Return how long the attempts to reach it have been failing."""
@@ -144,12 +150,16 @@ class Fleet:
         }
 
     def usual_clock_off_us(self, now_ms: float) -> int:
-        """Return the median clock offset of the nodes, because our own clock may be the wrong one.
+        """Return the median clock offset of the members, because our own clock may be the wrong one.
 
-        Our own clock takes part only while at most two nodes respond. Beyond that it is left out,
+        Our own clock takes part only while at most two members respond. Beyond that it is left out,
         because it would count twice if the coordinator shares a machine with a node.
         """
-        heard = [seen.clock_off_us for seen in self.nodes.values() if seen.is_heard(now_ms)]
+        heard = {
+            member_of(name): seen.clock_off_us
+            for name, seen in self.nodes.items()
+            if seen.is_heard(now_ms)
+        }.values()
         found = sorted(heard if len(heard) > 2 else [0, *heard])
         middle = found[(len(found) - 1) // 2], found[len(found) // 2]
         # Of two middle values, take the one closer to our own clock.
@@ -207,6 +217,7 @@ def heard(
         buried=False,
         deserted=False,
         clock_off_us=clock_off_us,
+        refused_ms=None,
         health=health,
         is_stopping=is_stopping,
     )
@@ -225,6 +236,15 @@ def unreached(
         missed_ms = began_ms if seen.heard_ms is None else max(began_ms, seen.heard_ms)
     seen = replace(seen, unreached_ms=began_ms, missed_ms=missed_ms)
     return _judged(replace(before, nodes={**before.nodes, node: seen}), now_ms, ttl_ms)
+
+
+def refused(before: Fleet, node: str, incarnation: str, now_ms: float, clock_off_us: int) -> Fleet:
+    """Return the fleet after that incarnation refused a signature because the clocks differ."""
+    seen = before.nodes.get(node)
+    if seen is None or seen.record.incarnation != incarnation:
+        return before
+    seen = replace(seen, refused_ms=now_ms, clock_off_us=clock_off_us)
+    return replace(before, nodes={**before.nodes, node: seen})
 
 
 def deserted(before: Fleet, node: str, incarnation: str) -> Fleet:

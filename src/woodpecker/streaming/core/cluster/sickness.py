@@ -2,7 +2,8 @@
 
 A member is sick if it cannot do its work in time while another member can. Its work is to write to
 the store and to reach the other members. Only probes count as evidence, because a log that stalls
-may be damaged or flooded, and would then condemn each of its leaders in turn.
+may be damaged or flooded, and would then condemn each of its leaders in turn. A member whose
+clock is far off is sick too (``clocks.py``).
 
 A wrong verdict costs a few moves, but never data. Times are on the coordinator's monotonic clock.
 """
@@ -29,6 +30,7 @@ class Vitals:
         reports: those of its nodes that respond.
         is_eligible: whether it could be given logs, if it were not sick.
         is_old: whether its version makes no probes, so that it could never prove itself.
+        clock_fault: what is wrong with its clock, or "".
     """
 
     incarnation: str
@@ -37,6 +39,7 @@ class Vitals:
     is_eligible: bool = True
     is_coordinator: bool = False
     is_old: bool = False
+    clock_fault: str = ""
 
     @property
     def store_fault(self) -> str:
@@ -62,7 +65,7 @@ class Vitals:
     @property
     def is_excused(self) -> bool:
         """Whether it must not be blamed. A flood would only follow its logs to the next member."""
-        return self.is_old or self.is_flooded
+        return self.is_old or (self.is_flooded and not self.clock_fault)
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +141,9 @@ def needs_witness(found: Findings, members: Mapping[str, Vitals]) -> bool:
     """Return whether there is trouble that no verdict explains, so that all members must probe."""
     sick = found.sick
     return any(_is_open(link, sick) for link in found.links) or any(
-        vitals.store_fault for name, vitals in members.items() if name not in sick
+        vitals.store_fault or vitals.clock_fault
+        for name, vitals in members.items()
+        if name not in sick
     )
 
 
@@ -169,7 +174,7 @@ def _reviewed(found: Findings, name: str, members: Mapping[str, Vitals], now_ms:
     is_linked = not any(
         name in (link.source, link.target) and _is_open(link, sick - {name}) for link in found.links
     )
-    if not member.reports or member.store_fault or not is_linked:
+    if not member.reports or member.store_fault or member.clock_fault or not is_linked:
         case = replace(case, unwell_ms=now_ms)
     others = [vitals for other, vitals in members.items() if other not in sick and vitals.is_alive]
     has_proved = now_ms - case.unwell_ms >= probation_ms(case.diagnosis.relapses)
@@ -189,6 +194,8 @@ def _suspects(
     for name, member in members.items():
         if name not in sick and member.is_failing:
             yield name, f"it cannot use the store, although other members can: {member.store_fault}"
+        if name not in sick and member.clock_fault:
+            yield name, member.clock_fault
     pairs = {frozenset((link.source, link.target)) for link in found.links}
     broken = Counter(name for pair in pairs for name in pair)
 
