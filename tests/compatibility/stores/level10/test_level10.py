@@ -10,9 +10,7 @@ from tests.compatibility.stores.level7.write_store import ignore
 import woodpecker as wp
 from woodpecker.streaming import Standalone
 from woodpecker.streaming.codec.records import BROADCAST_EXPIRIES, BROADCAST_KEYS, broadcast
-from woodpecker.streaming.core.features import REPLICAS
 from woodpecker.streaming.core.records import BroadcastKey
-from woodpecker.streaming.metadata.features import write_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.tools import backup
 from woodpecker.tools.backup.parts import Parts, restore_parts
@@ -113,8 +111,6 @@ async def test_its_key_snapshot_and_positions_are_still_valid(unpacked, place):
     async with wp.connect(unpacked / place) as store:
         if place == "restored":
             await backup.restore(store, unpacked / "backup", ignore)
-        env = store.environment
-        await write_level(StreamRecords(env.catalog.store, env.runtime), REPLICAS)
         async with Standalone(store) as alone, alone.connect() as client:
             await check_the_repeat(client)
             snapshots = await store.open_log("accounts-state")
