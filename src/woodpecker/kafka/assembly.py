@@ -8,6 +8,7 @@ from woodpecker.kafka.backend.administration import ClusterAdministration
 from woodpecker.kafka.backend.brokers import FRESH_MS
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.native_readers import NativeReaders
 from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
@@ -61,6 +62,7 @@ def start_backend(
         partitions=partitions,
         transactions=LedTransactions(node, partitions),
         queues=ShareQueues(env, groups, partitions, settings),
+        readers=NativeReaders(env, topics),
         groups=groups,
         coordinator=coordinator,
         brokers=brokers,

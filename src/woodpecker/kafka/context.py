@@ -12,6 +12,7 @@ from woodpecker.base.runtime.scheduler import Scheduler
 from woodpecker.kafka.backend.administration import ClusterAdministration
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.native_readers import NativeReaders
 from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topic_names import TopicNames
 from woodpecker.kafka.backend.topics import Topics
@@ -83,6 +84,7 @@ class RequestContext:
     quotas: Quotas
     transactions: LedTransactions
     queues: ShareQueues
+    readers: NativeReaders
     admin: ClusterAdministration
     wait_for_map: Callable[[float], Awaitable[None]]
     access: AccessRecords | None = None

@@ -147,7 +147,12 @@ _READERS = (
         (
             _KEPT,
             _KEPT,
-            _told('Let them finish in the source, and create them here with `start="latest"`.'),
+            Cell(
+                Fate.REFUSED,
+                "The promotion refuses while one has unfinished messages. "
+                'Create them here with `start="latest"`.',
+                is_told=True,
+            ),
             _KEPT,
         ),
     ),
@@ -183,7 +188,10 @@ _READERS = (
         (
             _KEPT,
             _KEPT,
-            Cell(Fate.REFUSED, "A replica does not start without the first messages."),
+            Cell(
+                Fate.REFUSED,
+                "Without the first messages, the promotion names the replica, which does not start.",
+            ),
             _KEPT,
         ),
     ),
@@ -339,7 +347,7 @@ TABLE = (*_MESSAGES, *_READERS, *_WRITERS, *_CLUSTER, *_INTERNAL)
 
 
 def left_behind(copy: Copy) -> Iterator[str]:
-    """Yield a sentence about each part that a copy drops, and that its user must see to."""
+    """Yield a sentence about each part that a copy lacks, and that its user must see to."""
     for part in TABLE:
         if (cell := part.cell(copy)).is_told:
             yield f"{part.title[0].lower()}{part.title[1:]}. {cell.reason}"

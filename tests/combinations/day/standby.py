@@ -22,10 +22,13 @@ def mirror_to_a_standby(day):
     # The standby has no journals.
     modes = ["--no-modes"] if day.topic.mode == "quorum" else []
     shell.run("mirror", "run", "--topics", "shop.*", "--client-config", str(file), "--once", *modes)
-    shell.run("mirror", "promote", "shop.*", "--watch=0s")
+    # The day's subscriptions and replicas go on in the source.
+    left = [f"subscriptions:{TOPIC}", *(f"snapshots:{name}" for name in day.others)]
+    promote = ["mirror", "promote", "shop.*", "--watch=0s", *(f"--allow={key}" for key in left)]
+    shell.run(*promote)
     reverted = shell.json("mirror", "revert", "shop.*")["topics"]
     assert [one["action"] for one in reverted] == ["revert"] * (2 + len(day.others))
-    promoted = shell.json("mirror", "promote", "shop.*", "--watch=0s")["topics"]
+    promoted = shell.json(*promote)["topics"]
     assert [one["topic"] for one in promoted] == [TOPIC, NEIGHBOUR, *day.others]
     for name in day.sent:
         day.assert_topic_is_whole(shell, name)

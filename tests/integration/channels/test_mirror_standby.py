@@ -141,6 +141,14 @@ def test_a_hidden_topic_and_a_write_after_the_promotion_are_reported(start, tmp_
     with pytest.raises((AssertionError, Refused), match="offsets 0 to 0 only in the source"):
         standby.run("mirror", "promote", "orders", config)
     assert "no topic that matches hidden" in plan["notes"][0]
+    # The source counts a subscription that belongs to another user.
+    primary.run("user", "grant", "ann", "read", "hidden")
+    primary.produce("hidden", [("k", "read"), ("k", "unread")])
+    primary.read_in_subscription("hidden", "mailer", 1)
+    standby.run("mirror", "run", config, "--topics=hidden", "--once")
+    with pytest.raises((AssertionError, Refused), match="unfinished messages for 1 subscription"):
+        standby.run("mirror", "promote", "hidden", config)
+    standby.run("mirror", "promote", "hidden", config, "--allow=subscriptions:hidden")
 
 
 @pytest.mark.slow

@@ -13,6 +13,7 @@ from woodpecker.errors import Unavailable
 from woodpecker.kafka.backend.administration import ClusterAdministration
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.native_readers import NativeReaders
 from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
@@ -158,6 +159,7 @@ async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
             quotas=member.node.quotas,
             transactions=LedTransactions(member.node, partitions),
             queues=ShareQueues(env, groups, partitions),
+            readers=NativeReaders(env, topics),
             admin=ClusterAdministration(member.node, topics),
         )
         await context.topics.create(TOPIC, PARTITIONS, {})

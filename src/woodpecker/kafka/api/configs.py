@@ -1,5 +1,6 @@
 """Handles DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources."""
 
+import json
 from collections.abc import Mapping, Sequence
 
 from woodpecker.base.runtime.waves import in_waves
@@ -10,6 +11,7 @@ from woodpecker.kafka.api.described_settings import (
     OF_GROUP,
     described,
     described_topic,
+    read_only,
 )
 from woodpecker.kafka.api.group_access import GroupAccess, is_readable
 from woodpecker.kafka.api.group_owners import check_against, check_queues
@@ -51,6 +53,7 @@ from woodpecker.kafka.wire.topics_api import (
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.modes import MODE, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
+from woodpecker.streaming.core.mirror.source import SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 TYPES = frozenset({TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP})
@@ -90,6 +93,7 @@ async def _settings(
             context.settings,
             await permitted_topic(context, Action.SEE_SETTINGS, asked.resource_name),
         )
+        shown += await _native_readers(context, asked.resource_name, asked.configuration_keys or ())
     elif asked.resource_type == BROKER:
         shown = await broker_settings(context, asked.resource_name)
     elif asked.resource_type == GROUP:
@@ -109,6 +113,22 @@ async def _settings(
             SettingSynonym(name=name, value=setting.value, source=setting.config_source)
         ]
     return chosen
+
+
+async def _native_readers(
+    context: RequestContext, topic: str, keys: Sequence[str]
+) -> list[SettingResponse]:
+    """Tell a mirror what its promotion would leave behind [C1400]."""
+    shown = []
+    if SAVED_REPLICAS in keys or UNFINISHED_SUBSCRIPTIONS in keys:
+        check(context, Action.READ, topic)
+    if SAVED_REPLICAS in keys:
+        replicas = await context.readers.saved_replicas(topic)
+        shown.append(read_only(SAVED_REPLICAS, json.dumps(replicas), Type.STRING))
+    if UNFINISHED_SUBSCRIPTIONS in keys:
+        count = await context.readers.unfinished_subscriptions(topic)
+        shown.append(read_only(UNFINISHED_SUBSCRIPTIONS, str(count), Type.INT))
+    return shown
 
 
 def _unsupported(context: RequestContext, resource_type: int) -> KafkaRefusal:

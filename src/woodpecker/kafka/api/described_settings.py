@@ -45,13 +45,12 @@ def described_topic(broker: BrokerSettings, topic: Topic) -> list[SettingRespons
         if is_inherited and setting.value != str(broker.batch_max_bytes):
             setting.value, setting.config_source = str(broker.batch_max_bytes), OF_BROKER
     if topic.has_grown:
-        shown.append(
-            SettingResponse(
-                name=HAS_GROWN,
-                value="true",
-                read_only=True,
-                config_source=DEFAULT,
-                config_type=Type.BOOLEAN,
-            )
-        )
+        shown.append(read_only(HAS_GROWN, "true", Type.BOOLEAN))
     return shown
+
+
+def read_only(name: str, value: str, kind: Type) -> SettingResponse:
+    """Present a fact about a topic as a setting that nobody has given."""
+    return SettingResponse(
+        name=name, value=value, read_only=True, config_source=DEFAULT, config_type=kind
+    )

@@ -1,5 +1,6 @@
 """The questions that the mirror asks of the source cluster. None of them changes anything there."""
 
+import json
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -16,6 +17,8 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import READ_COMMITTED
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.streaming.core.groups.records import Committed
+from woodpecker.streaming.core.mirror.source import SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS
+from woodpecker.tools.mirror.core.facts import ReaderFacts
 from woodpecker.tools.mirror.core.settings import CopiedSettings, copied_settings
 
 FETCH_WAIT_MS = 200
@@ -119,6 +122,21 @@ class Source:
         answer = await self.router.ask_any(topics_api.DescribeConfigsRequest(resources=[asked]))
         require(answer.results[0].error_code, f"describe the settings of {name}")
         return copied_settings(answer.results[0].configs)
+
+    async def native_readers(self, name: str) -> ReaderFacts:
+        """Return a topic's replicas and subscriptions. Kafka ignores keys that it does not know."""
+        keys = [SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS]
+        asked = topics_api.AskedResource(
+            resource_type=TOPIC, resource_name=name, configuration_keys=keys
+        )
+        answer = await self.router.ask_any(topics_api.DescribeConfigsRequest(resources=[asked]))
+        require(answer.results[0].error_code, f"describe the readers of {name}")
+        values = {setting.name: setting.value for setting in answer.results[0].configs}
+        replicas = json.loads(values.get(SAVED_REPLICAS) or "[]")
+        return ReaderFacts(
+            saved_there=[(replica, partition) for replica, partition in replicas],
+            unfinished=int(values.get(UNFINISHED_SUBSCRIPTIONS) or 0),
+        )
 
     # --- partitions that have one leader ---
 

@@ -8,6 +8,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.waves import in_pool, together
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.kafka.api.offsets import EARLIEST, LATEST
+from woodpecker.streaming.client.replicas.descriptions import describe_replicas
 from woodpecker.streaming.codec.kafka_records import read_head
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES
 from woodpecker.streaming.core.mirror.source import former_source_of, source_of
@@ -136,6 +137,7 @@ async def survey(link: Link, scope: Scope, stage: Stage, earlier: Facts | None =
         of_acls = await _acl_findings(scope.acls, list(counts), stage) if scope.acls else []
         await _compare_each(link, scope, topics.located, groups.values())
         await in_pool(lambda topic: _add_removed_bytes(link, topic), usable, AT_ONCE)
+        await in_pool(lambda topic: _add_readers(link, topic), usable, AT_ONCE)
         if stage is Stage.PLAN:
             usable = [topic for topic in usable if not (topic.facts.error or topic.facts.refusal)]
             await in_pool(lambda topic: _look_ahead(link, topic), usable, AT_ONCE)
@@ -346,6 +348,25 @@ async def _add_removed_bytes(link: Link, topic: Located) -> None:
                 removed = await _estimate(link, there, start, facts.kept_from, SAMPLE_BYTES)
         partitions.append(replace(facts, removed_bytes=removed))
     topic.facts = replace(topic.facts, partitions=partitions)
+
+
+async def _add_readers(link: Link, topic: Located) -> None:
+    """Add the replicas and subscriptions of a source that is a Woodpecker."""
+    if topic.facts.error or topic.facts.refusal:
+        return
+    try:
+        readers = await link.source.native_readers(topic.facts.name)
+        if readers.saved_there and topic.here:
+            saved = [
+                (replica.name, replica.partition)
+                for replica in await describe_replicas(link.mirrors.environment, topic.facts.name)
+                if any(snapshot.damage is None for snapshot in replica.snapshots)
+            ]
+            readers = replace(readers, saved_here=saved)
+    except (InvalidRequest, Unavailable) as error:
+        topic.fail(error)
+    else:
+        topic.facts = replace(topic.facts, readers=readers)
 
 
 async def _look_ahead(link: Link, topic: Located) -> None:

@@ -117,7 +117,9 @@ async def promoted(store):
             async with service_on(copy) as target:
                 pair = Pair({"localhost": service}, target)
                 await pair.copy()
-                await pair.promote(allowed=["group-active:members"])
+                await pair.promote(
+                    allowed=["group-active:members", "snapshots:rows", "subscriptions:a"]
+                )
         yield await rows.values_in(store), copy
 
 
@@ -219,9 +221,18 @@ async def a_replica(pair):
     async with await channel.replica(state.apply, name="state", **options) as replica:
         await replica.snapshot()
     await pair.copy()
-    await pair.promote()
+    with pytest.raises(wp.Conflict, match="snapshots of replica state"):
+        await pair.promote()
+    await pair.promote(allowed=["snapshots:a"])
     with pytest.raises(wp.OutOfRange, match="first messages"):
         await (await pair.target.native.open_channel("a")).replica(State().apply)
+
+
+async def a_subscription(pair):
+    async with (await pair.source.native.open_channel("a")).subscribe("reader"):
+        await pair.copy()
+    with pytest.raises(wp.Conflict, match="unfinished messages for 1 subscription"):
+        await pair.promote()
 
 
 async def added_partitions(pair):
@@ -240,6 +251,7 @@ async def added_partitions(pair):
 
 REFUSALS = {
     "Where partitions were added": added_partitions,
+    "Subscriptions and queues": a_subscription,
     "Share groups": a_share_group,
     "Open transactions": an_open_transaction,
     "Replicas, with their snapshots and holds": a_replica,

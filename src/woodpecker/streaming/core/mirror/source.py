@@ -29,6 +29,15 @@ OFFSETS_PENDING = ("woodpecker.mirror.offsets", "not copied yet")
 # attribute. No replica of it starts unless it accepts that a moved key's messages have no order.
 HAS_GROWN = "woodpecker.has.grown"
 WITHOUT_CUTS = ("woodpecker.cuts", "not copied")
+# [C1400] Nor can it show replicas and subscriptions, which a promotion would leave behind. These
+# read-only settings take requests to other members, so a client gets them only by their names.
+# The first has a list of ``ReplicaKey`` in JSON. The second is a count, because a user who may read
+# a topic may not see the names of all its subscriptions.
+SAVED_REPLICAS = "woodpecker.saved.replicas"
+UNFINISHED_SUBSCRIPTIONS = "woodpecker.unfinished.subscriptions"
+
+ReplicaKey = tuple[str, int | None]
+"""The name of a replica, and the one partition that it follows, or None if it follows all."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,6 +7,7 @@ from functools import cached_property
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.mirror.health import Health
+from woodpecker.streaming.core.mirror.source import ReplicaKey
 from woodpecker.tools.mirror.core.findings import Finding
 from woodpecker.tools.mirror.core.rules import Comparison, copy_problem
 from woodpecker.tools.mirror.core.settings import CopiedSettings
@@ -46,6 +47,20 @@ class PartitionFacts:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ReaderFacts:
+    """The native readers of a topic, which only a Woodpecker has.
+
+    Attributes:
+        saved_there, saved_here: The replicas that have snapshots in the source, and here.
+        unfinished: How many subscriptions and queues have messages left in the source.
+    """
+
+    saved_there: Sequence[ReplicaKey] = ()
+    saved_here: Sequence[ReplicaKey] = ()
+    unfinished: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TopicFacts:
     """A topic that is a mirror, or that the user has selected in the source.
 
@@ -65,6 +80,7 @@ class TopicFacts:
     allows_gaps: bool = False
     settings: CopiedSettings = field(default_factory=lambda: CopiedSettings({}))
     partitions: Sequence[PartitionFacts] = ()
+    readers: ReaderFacts = field(default_factory=ReaderFacts)
 
     @property
     def stop_reason(self) -> str:

@@ -14,6 +14,7 @@ FINAL = (STOPPED, MISSING, BEHIND, NO_ACLS, UNAVAILABLE, *NO_WAY_BACK)
 # These name a topic.
 RETENTION, OLD_MESSAGES, COMPACTION = "retention", "old-messages", "compaction"
 GAPS, SLOW_COPY, TRIMMED = "gaps", "slow-copy", "trimmed"
+SNAPSHOTS, SUBSCRIPTIONS = "snapshots", "subscriptions"
 # These name a group.
 ACTIVE, PENDING, DIVERGED = "group-active", "group-pending", "group-diverged"
 UNCOPIED, DELETED, BEYOND_END = "group-uncopied", "group-deleted", "group-beyond-end"
@@ -21,7 +22,7 @@ UNKNOWN, SHARE_GROUP = "group-unknown", "share-group"
 OF_ACLS = ("no-user", "missing-acl", "denied-here", "unusable", "frozen")
 
 OF_PROMOTION = (
-    *(RETENTION, OLD_MESSAGES, COMPACTION, TRIMMED),
+    *(RETENTION, OLD_MESSAGES, COMPACTION, TRIMMED, SNAPSHOTS, SUBSCRIPTIONS),
     *(ACTIVE, PENDING, DIVERGED, UNCOPIED, DELETED, BEYOND_END, UNKNOWN, SHARE_GROUP),
     *OF_ACLS,
 )
@@ -32,7 +33,7 @@ OF_REVERT = (
 )
 OF_DRY_RUN = (GAPS, SLOW_COPY, *OF_PROMOTION)
 # A dry run only warns of these, because they are estimates or end when the applications stop.
-WARNINGS = (SLOW_COPY, COMPACTION, ACTIVE, PENDING)
+WARNINGS = (SLOW_COPY, COMPACTION, SUBSCRIPTIONS, ACTIVE, PENDING)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)

@@ -7,6 +7,8 @@ After a promotion, every group must read exactly what it would have read from th
 - [C273] No group may still move its offsets in the source, as far as the source shows that.
 - [C274] The limits that promotion puts in force remove nothing that the source still has, and no
   group has yet to begin on messages that compaction may have removed only here.
+- [C1400] No replica needs a snapshot that only the source has, and no subscription or queue has
+  unfinished messages there.
 """
 
 import shlex
@@ -167,6 +169,7 @@ def _of_topic(
     if any(partition.kept_from > partition.offsets.start for partition in topic.partitions):
         problem = "it lacks old messages of the source, which were removed while it was promoted"
         yield finding(kinds.TRIMMED, f"{name}: {problem}", START_AGAIN)
+    yield from (finding(*case) for case in _left_behind(topic))
     numbers, limits, raised = _over_limits(topic, facts.now_ms)
     if numbers:
         readers = _readers(left, {(name, at) for at in numbers})
@@ -193,6 +196,36 @@ def _of_topic(
                     [facts.groups[group] for group in waiting if not old.isdisjoint(waiting[group])]
                 ),
             )
+
+
+def _left_behind(topic: TopicFacts) -> Iterator[tuple[str, str, str]]:
+    """Yield a kind, a problem and a remedy for the native readers that cannot continue here."""
+    name, readers = topic.name, topic.readers
+    shortened = {at for at, partition in enumerate(topic.partitions) if partition.offsets.start}
+    stranded = [
+        (replica or "(unreadable)") + ("" if at is None else f" of partition {at}")
+        for replica, at in readers.saved_there
+        if (replica, at) not in readers.saved_here
+        and (shortened if at is None else at in shortened)
+    ]
+    if stranded:
+        problem = (
+            f"{name}: the source has removed its first messages, and the copy lacks the snapshots "
+            f"of replica {first_few(stranded)}, which cannot start here without them"
+        )
+        restore = f"`woodpecker restore PLACE --channel {name}`"
+        remedy = f"delete the copy, and move the channel with a backup of the source and {restore}"
+        yield kinds.SNAPSHOTS, problem, remedy
+    if readers.unfinished:
+        problem = (
+            f"{name}: the source has unfinished messages for "
+            f"{counted(readers.unfinished, 'subscription')}, whose progress is not copied"
+        )
+        remedy = (
+            f"see `woodpecker subscription list {name}` there, and let each one finish or delete "
+            "it, or move the channel with a backup"
+        )
+        yield kinds.SUBSCRIPTIONS, problem, remedy
 
 
 def _copier_hint(topic: TopicFacts, now_ms: int) -> str:
