@@ -10,6 +10,8 @@ import math
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from woodpecker.streaming.core.channels.partitioning import partition_of
+
 # How long after its age a message may still be readable.
 EXPIRY_DELAY_S = 8
 # At most this much is added to a message's value when it counts towards a size limit.
@@ -286,10 +288,15 @@ class Channel:
             self._mark_moved()
 
     def _mark_moved(self):
-        """A value may go for a message with its key that was written after a later growth."""
-        newest = {one.key: one.among for one in sorted(self.readable(), key=lambda one: one.among)}
-        for entry in self.readable():
-            if entry.key and entry.among < newest[entry.key]:
+        """A value may go for a tombstone in its key's partition after a later growth."""
+        readable = self.readable()
+        deleted = {
+            one.key: one.among
+            for one in sorted(readable, key=lambda one: one.among)
+            if one.key and one.value is None and one.partition == partition_of(one.key, one.among)
+        }
+        for entry in readable:
+            if entry.among < deleted.get(entry.key, 0):
                 entry.may_be_compacted = True
 
     def _mark_expired(self, partition, now_s):

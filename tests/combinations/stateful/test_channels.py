@@ -204,12 +204,13 @@ def test_moved_keys_are_compacted_through_a_split_and_a_restore():
     coverage = Counter()
     steps = (
         "Setup(members=2, partitions=1, eager_archive=True); SetCompaction(); "
-        "SendByKey(keys='abcd'); AddPartition(); AddPartition(); SendByKey(keys='abcd'); Split(); "
+        "SendByKey(keys='abcd'); AddPartition(); AddPartition(); "
+        "Send(how='delete', partition=1, keys='a'); SendByKey(keys='bcd'); Split(); "
         "Wait(seconds=30); Read(); Restore(); Wait(seconds=30); Read(); Replicate()"
     )
     assert run(parse(steps), coverage) is None
-    # All four keys have moved, so one old value is the last message of partition 0, which stays.
-    assert coverage["removed by compaction"] == 3
+    # All four keys have moved, but only the deleted one's value and tombstone may go.
+    assert coverage["removed by compaction"] == 2
 
 
 def test_a_state_in_files_is_resumed_and_rebuilt_through_a_growth_and_a_split():

@@ -380,7 +380,7 @@ GRPC = {
     "GetErasure": (NO_USER, fixed(GetErasure(pchannel="p0"))),
     "ListMovedKeys": (
         NO_USER,
-        unary(of_channel(ListMovedKeys, number=0, asker=1, first=0, end=0, most_keys=1)),
+        unary(of_channel(ListMovedKeys, number=0, first=0, end=0, most_keys=1)),
     ),
     "GuardPartition": (
         NO_USER,

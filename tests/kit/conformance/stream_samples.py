@@ -616,18 +616,8 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         ErasureReport(numbers=[1], clean_offsets=[5], counts=[2], cleared=[3, 4]),
     ),
     (
-        ListMovedKeys(
-            pchannel="p0",
-            vcid=8,
-            number=1,
-            asker=2,
-            first=3,
-            end=9,
-            most_keys=10,
-            first_count=3,
-            counts=[4],
-        ),
-        MovedKeys(end=6, keys=[b"a", b"b"], counts=[4, 4], tombstones=[True, False]),
+        ListMovedKeys(pchannel="p0", vcid=8, number=1, first=3, end=9, most_keys=10),
+        MovedKeys(end=6, keys=[b"a", b"b"], counts=[4, 5]),
     ),
     (holds.ListHolds(pchannel="p0", vcid=7), holds.HoldList(holds=[_HOLD], seen=9)),
     (

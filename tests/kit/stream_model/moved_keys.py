@@ -1,5 +1,6 @@
-"""Compaction never revives a key that has moved, nor removes its newest value [C964, C1425, C1426].
+"""Compaction never revives a key that has moved, nor removes a value of it that is not deleted.
 
+The rules are [C964, C1425, C1426].
 The key has moved from partition 0 to 1. The old one has a value from before the cut, or is given one
 beyond it by a producer with old metadata. The new one gets a value or a tombstone. Either leader may
 die at any step. A reader takes the old value at any time, and the rest within the retention.
@@ -14,13 +15,7 @@ from typing import NamedTuple
 from tests.kit.model import cases
 from tests.kit.model.checker import Model
 
-from woodpecker.streaming.core.archive.moved_keys import (
-    Division,
-    Erasure,
-    Verdict,
-    Write,
-    kept_from,
-)
+from woodpecker.streaming.core.archive.moved_keys import Division, Erasure, Verdict, kept_from
 from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.core.removal import NOT_HELD
 from woodpecker.streaming.core.values import GrowthCut
@@ -29,6 +24,7 @@ KEY = next(key for key in (b"%d" % number for number in count()) if partition_of
 OLD, NEW = Division(0, 1, (2,)), Division(1, 1, (2,))
 CUTS = (GrowthCut(count=2, seq=1, offset=0),)
 RETENTION_MS, LAST_MS = 1, 2
+VALUE, TOMBSTONE = "value", "tombstone"
 
 
 class State(NamedTuple):
@@ -38,7 +34,7 @@ class State(NamedTuple):
     is_archived: bool = True
     is_removing: bool = False  # its removal is sequenced, but not durable
     is_newest: bool = False
-    write: Write | None = None
+    write: str | None = None  # what the new partition has got
     is_dropped: bool = False
     has_goal: bool = False
     verdict: Verdict | None = None
@@ -53,7 +49,8 @@ class State(NamedTuple):
 class Rules:
     """A mutant replaces one of these."""
 
-    judge: Callable[[bytes, int, Write | None], Verdict] = OLD.judge
+    judge: Callable[[bytes, int, int], Verdict] = OLD.judge
+    listed: tuple[str, ...] = (TOMBSTONE,)
     report: Callable[[Erasure, int], int] = Erasure.report
     retention_ms: int = RETENTION_MS
     waits_for_archive: bool = True
@@ -72,7 +69,7 @@ class MovedKeyModel(Model[State]):
 
     def fault(self, state: State) -> str | None:
         if state.has_lost:
-            return "C1425: a key's newest value is removed"
+            return "C1425: a value is removed that no tombstone deletes"
         if state.is_dropped and state.value is not None and not state.is_newest:
             return "C1426: a deleted key is alive again"
         if state.is_dropped and state.read_ms == state.now_ms:
@@ -83,8 +80,8 @@ class MovedKeyModel(Model[State]):
         if state.now_ms < LAST_MS:
             yield "time passes", state._replace(now_ms=state.now_ms + 1)
         if state.write is None:
-            yield "the key is deleted", state._replace(write=Write(2, is_tombstone=True))
-            yield "the key is changed", state._replace(write=Write(2, is_tombstone=False))
+            yield "the key is deleted", state._replace(write=TOMBSTONE)
+            yield "the key is changed", state._replace(write=VALUE)
         if state.value is None:
             late = state._replace(value=2, is_archived=False, is_newest=state.write is not None)
             yield "a producer with old metadata writes", late
@@ -104,11 +101,12 @@ class MovedKeyModel(Model[State]):
         if state.has_goal and state.verdict is None and may_judge:
             verdict = Verdict.STAYS
             if state.value is not None and state.is_archived:
-                verdict = rules.judge(KEY, state.value, state.write)
+                verdict = rules.judge(KEY, state.value, 2 if state.write in rules.listed else -1)
             judged = state._replace(verdict=verdict, is_removing=verdict is Verdict.GOES)
             yield "it applies the keys", judged
         if state.is_removing:
-            removed = state._replace(value=None, is_removing=False, has_lost=state.is_newest)
+            has_lost = state.is_newest or state.write != TOMBSTONE
+            removed = state._replace(value=None, is_removing=False, has_lost=has_lost)
             yield "the removal becomes durable", removed
         if state.verdict is not None and not (state.is_removing and rules.waits_until_durable):
             erasure = Erasure(OLD, (1, 2))
@@ -123,13 +121,14 @@ class MovedKeyModel(Model[State]):
             erasure.note_reports([state.report], state.now_ms, rules.retention_ms)
         elif state.report or not rules.waits_for_report:
             yield "it gets the report", state._replace(reported_ms=state.now_ms)
-        if state.write and state.write.is_tombstone and kept_from(CUTS, erasure, NOT_HELD) > 0:
+        if state.write == TOMBSTONE and kept_from(CUTS, erasure, NOT_HELD) > 0:
             yield "it removes the tombstone", state._replace(is_dropped=True)
 
 
 _MUTANTS = {
+    "a value removes another partition's": Rules(listed=(VALUE, TOMBSTONE)),
     "a value beyond the same cut counts as older": Rules(
-        judge=lambda key, _, newest: OLD.judge(key, 0, newest)
+        judge=lambda key, _, deleted: OLD.judge(key, 0, deleted)
     ),
     "a value that stays does not keep its tombstone": Rules(
         report=lambda erasure, number: erasure.read_to[number]

@@ -1,4 +1,4 @@
-"""Compaction removes what a moved key has left in its old partition, and then its tombstone."""
+"""Compaction removes what a deleted key has left in its old partition, and then its tombstone."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -12,7 +12,8 @@ from tests.unit.streaming.split_kit import run_cluster
 import woodpecker as wp
 from woodpecker.streaming.client.replicas.progress import NOTHING, needless_tombstones
 from woodpecker.streaming.client.write.shards import ShardProducer
-from woodpecker.streaming.core.archive.moved_keys import Division, Verdict, Write
+from woodpecker.streaming.core.archive.moved_keys import Division, Verdict
+from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.node.archive import erasing, key_lists
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -57,7 +58,7 @@ async def grown(**settings):
 
 @pytest.mark.parametrize("counts", [(1, 4), (2, 3, 5)], ids=str)
 @on_virtual_time
-async def test_deleted_keys_vanish_and_the_others_keep_only_their_newest_value(counts):
+async def test_deleted_keys_vanish_and_the_others_keep_their_newest_value_in_each_partition(counts):
     async with database() as db:
         users = await create(db.client, counts[0])
         await write(users, KEYS, b"first")
@@ -67,8 +68,14 @@ async def test_deleted_keys_vanish_and_the_others_keep_only_their_newest_value(c
         await write(users, KEYS[:12], None)
         await write(users, KEYS[12:18], b"new")
         await asyncio.sleep(SETTLE_S)
-        values = [b"new"] * 6 + [b"old"] * 2 + [b"first"] * 4
-        assert await left(users) == {key: [one] for key, one in zip(KEYS[12:], values, strict=True)}
+        expected = {}
+        for at, key in enumerate(KEYS[12:], 12):
+            writes = [(counts[0], b"first")]
+            writes += [(count, b"old") for count in counts[:-1] if at < 20]
+            writes += [(counts[-1], b"new")] * (at < 18)
+            newest = {partition_of(key, count): (count, value) for count, value in writes}
+            expected[key] = [value for _, value in sorted(newest.values())]
+        assert await left(users) == expected
 
 
 @on_virtual_time
@@ -140,15 +147,45 @@ async def test_a_key_that_murmur2_has_not_placed_keeps_value_and_tombstone(
         assert set((await left(db.rows))[key]) == {b"placed", None}
 
 
-def test_a_value_that_its_producer_placed_is_not_removed_for_another_partitions_message():
-    key = moving((2, 3), (1, 2))
-    assert Division(1, 2, [3]).judge(key, 0, Write(3, is_tombstone=False)) is Verdict.GOES
-    assert Division(0, 2, [3]).judge(key, 0, Write(3, is_tombstone=False)) is Verdict.STAYS
-    assert Division(0, 2, [3]).judge(key, 0, Write(3, is_tombstone=True)) is Verdict.KEEPS_TOMBSTONE
+@on_virtual_time
+async def test_a_key_that_is_written_to_every_partition_on_purpose_stays_in_each(monkeypatch):
+    """After the growth, the program writes it only to the new partitions."""
+    monkeypatch.setattr(
+        ShardProducer, "_check_keys", lambda self, _: setattr(self.session, "divided_by", count)
+    )
+    key, count = moving((2, 4), (0, 2)), 0
+    async with database() as db:
+        users = await create(db.client, 2)
+        for number in (0, 1):
+            await put(users.partition(number), key, f"for {number}")
+        users, count = await db.client.alter_channel("users", partitions=4), 4
+        for number in (2, 3):
+            await put(users.partition(number), key, f"for {number}")
+        await write(users, [], None)
+        await asyncio.sleep(SETTLE_S)
+        assert sorted((await left(users))[key]) == [b"for %d" % number for number in range(4)]
 
 
 @on_virtual_time
-async def test_a_past_whose_values_another_partition_has_replaced_is_refused():
+async def test_a_value_that_outlasted_a_newer_one_goes_when_its_key_is_deleted():
+    async with grown() as db:
+        await write(db.rows, [MOVED], b"new")
+        await asyncio.sleep(SETTLE_S)
+        assert await left(db.rows) == {MOVED: [b"old", b"new"]}
+        await write(db.rows, [MOVED], None)
+        await asyncio.sleep(SETTLE_S)
+        assert await left(db.rows) == {}
+
+
+def test_a_value_that_its_producer_placed_is_not_removed_for_another_partitions_tombstone():
+    key = moving((2, 3), (1, 2))
+    assert Division(1, 2, [3]).judge(key, 0, 3) is Verdict.GOES
+    assert Division(1, 2, [3]).judge(key, 0, -1) is Verdict.STAYS
+    assert Division(0, 2, [3]).judge(key, 0, 3) is Verdict.KEEPS_TOMBSTONE
+
+
+@on_virtual_time
+async def test_a_past_whose_values_another_partition_has_deleted_is_refused():
     async with database() as db:
         users = await create(db.client)
         await write(users, [MOVED], b"old")
@@ -157,9 +194,9 @@ async def test_a_past_whose_values_another_partition_has_replaced_is_refused():
         users = await db.client.alter_channel("users", partitions=2)
         async with users.replica((state := Rows()).apply, until=moment):
             assert "old" in state.seen
-        await put(users, MOVED, "new")
+        await write(users, [MOVED], None)
         await asyncio.sleep(SETTLE_S)
-        assert await left(users) == {MOVED: [b"new"]}
+        assert await left(users) == {}
         for handle in (users, users.partition(0)):
             with pytest.raises(wp.OutOfRange, match="compaction may have removed"):
                 await handle.replica(len, until=moment, accept_growth=True)

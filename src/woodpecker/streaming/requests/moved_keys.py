@@ -33,30 +33,25 @@ class GetErasure(Request[ErasureReport]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MovedKeys:
-    """The messages below the offset ``end``, as columns. ``counts`` names the cut before each."""
+    """The tombstones below the offset ``end``, as columns. ``counts`` names the cut before each."""
 
     end: int = 0
     keys: Sequence[bytes] = ()
     counts: Sequence[int] = ()
-    tombstones: Sequence[bool] = ()
 
 
 @declare(Service.MANAGER, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListMovedKeys(Request[MovedKeys]):
-    """Partition ``asker`` wants the keys of partition ``number`` that matter to it.
+    """Asks for the keys that partition ``number`` has tombstones of, where murmur2 has placed them.
 
     Attributes:
         first, end: a range of compacted offsets, of which the reply may cover only the beginning.
-        first_count, counts: the channel's numbers of partitions before its first cut, and at each.
     """
 
     pchannel: str
     vcid: int
     number: int
-    asker: int
     first: int
     end: int
     most_keys: int
-    first_count: int = 0
-    counts: Sequence[int] = ()

@@ -693,38 +693,30 @@ class ErasureReport(_message.Message):
     def __init__(self, numbers: _Optional[_Iterable[int]] = ..., clean_offsets: _Optional[_Iterable[int]] = ..., counts: _Optional[_Iterable[int]] = ..., cleared: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListMovedKeysRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid", "number", "asker", "first", "end", "most_keys", "first_count", "counts")
+    __slots__ = ("pchannel", "vcid", "number", "first", "end", "most_keys")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
-    ASKER_FIELD_NUMBER: _ClassVar[int]
     FIRST_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     MOST_KEYS_FIELD_NUMBER: _ClassVar[int]
-    FIRST_COUNT_FIELD_NUMBER: _ClassVar[int]
-    COUNTS_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
     number: int
-    asker: int
     first: int
     end: int
     most_keys: int
-    first_count: int
-    counts: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., number: _Optional[int] = ..., asker: _Optional[int] = ..., first: _Optional[int] = ..., end: _Optional[int] = ..., most_keys: _Optional[int] = ..., first_count: _Optional[int] = ..., counts: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., number: _Optional[int] = ..., first: _Optional[int] = ..., end: _Optional[int] = ..., most_keys: _Optional[int] = ...) -> None: ...
 
 class MovedKeys(_message.Message):
-    __slots__ = ("end", "keys", "counts", "tombstones")
+    __slots__ = ("end", "keys", "counts")
     END_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
-    TOMBSTONES_FIELD_NUMBER: _ClassVar[int]
     end: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     counts: _containers.RepeatedScalarFieldContainer[int]
-    tombstones: _containers.RepeatedScalarFieldContainer[bool]
-    def __init__(self, end: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., counts: _Optional[_Iterable[int]] = ..., tombstones: _Optional[_Iterable[bool]] = ...) -> None: ...
+    def __init__(self, end: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., counts: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListHoldsRequest(_message.Message):
     __slots__ = ("pchannel", "vcid")

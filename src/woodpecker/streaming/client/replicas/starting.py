@@ -375,7 +375,7 @@ def _named(replica: str, number: int) -> str:
 
 
 def _has_moved_keys(positions: Sequence[Position], points: Sequence[ReadPoint]) -> bool:
-    """Whether a message beyond these positions may have removed another partition's value [C1425]."""
+    """Whether a tombstone beyond the positions may have removed another partition's value [C1425]."""
     for number, point in enumerate(points):
         if point.erased_end is None or not point.cuts:
             continue

@@ -1,11 +1,11 @@
 """The rules by which compaction reaches the values that a moved key has left in another partition.
 
-Each partition of a compacted channel that has grown reads the keys that the others have compacted
-beyond their cuts, and removes its own values that those replace. It then reports how far it has read.
+Each partition of a compacted channel that has grown reads the tombstones that the others have compacted
+beyond their cuts, and removes its own values that those delete. It then reports how far it has read.
 
-- [C1425] A value is removed for a message in another partition only if that lies beyond a later cut,
-  and murmur2 has placed both. A key that its producer placed may mean something else elsewhere.
-  Tombstones are never removed in this way.
+- [C1425] A value is removed from outside its partition only by a tombstone that lies beyond a later cut,
+  and only if murmur2 has placed both. A later value removes nothing in another partition, because a
+  program may write one key to several on purpose. Tombstones are never removed in this way.
 - [C1426] A tombstone beyond a cut is removed only ``delete.retention.ms`` after every other partition
   has reported that it has no value left which the tombstone deletes. A partition reports that once its
   removals are durable, and once it has examined all that it was given before the tombstone.
@@ -25,19 +25,12 @@ from woodpecker.streaming.core.channels.growth import Cuts, count_of_offset, tom
 from woodpecker.streaming.core.channels.partitioning import partition_of
 
 
-class Write(NamedTuple):
-    """A key's message in another partition, beyond the cut for so many ``partitions``."""
-
-    partitions: int
-    is_tombstone: bool
-
-
 class Verdict(Enum):
-    """What a message in another partition means for a value."""
+    """What a tombstone in another partition means for a value."""
 
     GOES = auto()
     STAYS = auto()
-    KEEPS_TOMBSTONE = auto()  # it stays, and would come back to life without that message
+    KEEPS_TOMBSTONE = auto()  # it stays, and would come back to life without that tombstone
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,17 +56,16 @@ class Division:
         """Whether another partition has had the key since the cut for ``count``."""
         return any(partition_of(key, one) != self.number for one in self.counts if one >= count)
 
-    def needs(self, key: bytes, write: Write) -> bool:
-        """Whether a message of another partition can matter to this one."""
-        return write.is_tombstone or self.has_had(key, write.partitions - 1)
+    def judge(self, key: bytes, count: int, deleted: int) -> Verdict:
+        """Decide on a value that lies beyond the cut for ``count``, or before all with 0 [C1425].
 
-    def judge(self, key: bytes, count: int, newest: Write | None) -> Verdict:
-        """Decide on a value that lies beyond the cut for ``count``, or before all with 0 [C1425]."""
-        if newest is None or newest.partitions < count:
+        ``deleted`` names the cut before the key's newest tombstone elsewhere, or is -1 without one.
+        """
+        if deleted < count:
             return Verdict.STAYS
-        if newest.partitions > count and self.has_had(key, count):
+        if deleted > count and self.has_had(key, count):
             return Verdict.GOES
-        return Verdict.KEEPS_TOMBSTONE if newest.is_tombstone else Verdict.STAYS
+        return Verdict.KEEPS_TOMBSTONE
 
 
 def placed_by(key: bytes, offset: int, cuts: Cuts, number: int) -> int:
@@ -97,7 +89,7 @@ class Erasure:
         vcids: those of all partitions.
         scanned_to: below this offset, only ``suspects`` has values whose keys may be elsewhere.
         suspects: ranges of offsets.
-        read_to: how far the keys of each other partition have been applied here.
+        read_to: how far the tombstones of each other partition have been applied here.
         blocked: from where their tombstones delete a value that must stay.
         blocked_by_last: the same for the archive's last message, while it ends at ``last_end``.
         cleared_to: no other partition has a value that a tombstone below this offset deletes.
@@ -123,7 +115,7 @@ class Erasure:
         return min(self.blocked.get(number, read_to), self.blocked_by_last.get(number, read_to))
 
     def unread(self, clean_offsets: Sequence[int]) -> dict[int, range]:
-        """Return the offsets of each other partition whose keys are still to be applied."""
+        """Return the offsets of each other partition whose tombstones are still to be applied."""
         return {
             number: offsets
             for number, end in enumerate(clean_offsets)
@@ -134,7 +126,7 @@ class Erasure:
     def note_applied(
         self, reached: Mapping[int, int], blocked: Iterable[int], blocked_by_last: Iterable[int]
     ) -> None:
-        """Note that more keys have been applied durably, and whose tombstones must stay."""
+        """Note that more tombstones have been applied durably, and whose must stay."""
         for known, numbers in ((self.blocked, blocked), (self.blocked_by_last, blocked_by_last)):
             for number in numbers:
                 offset = self.read_to.get(number, 0)

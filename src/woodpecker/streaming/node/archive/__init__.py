@@ -27,7 +27,7 @@
    partition (``streaming/coordinator/policies.py``). For a short ``max.compaction.lag.ms``,
    ``archiver.py`` starts a round and a compaction early.
 7. In the same task, ``erasing.py`` removes the values whose keys have moved to another partition and
-   were written there (``streaming/core/archive/moved_keys.py``). ``key_lists.py`` answers its
+   were deleted there (``streaming/core/archive/moved_keys.py``). ``key_lists.py`` answers its
    questions in the other partitions.
 
 ``pace.py`` gives this work more of the event loop's time as its debt grows or an eviction nears

@@ -1,4 +1,4 @@
-"""Removes the values that moved keys have left behind. ``core/archive/moved_keys.py`` has the rules."""
+"""Removes the old values of deleted keys that had moved. ``core/archive/moved_keys.py`` has the rules."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
@@ -10,7 +10,7 @@ from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core.archive.compaction import Due
 from woodpecker.streaming.core.archive.key_map import KeyMap
 from woodpecker.streaming.core.archive.marks import Marks
-from woodpecker.streaming.core.archive.moved_keys import Division, Erasure, Goal, Verdict, Write
+from woodpecker.streaming.core.archive.moved_keys import Division, Erasure, Goal, Verdict
 from woodpecker.streaming.core.archive.records import Policy, Slice
 from woodpecker.streaming.core.channels.growth import count_of_offset, last_count
 from woodpecker.streaming.core.channels.partitioning import partition_of
@@ -178,24 +178,22 @@ class Eraser:
         keys: KeyMap,
         most: int,
     ) -> tuple[dict[int, int], int]:
-        """Map each key to its newest write. Return how far that got, and how many were listed."""
-        division, reached, listed = erasure.division, {}, 0
+        """Map each key to the cut before its newest tombstone. Return the offsets and the rows read."""
+        reached, listed = {}, 0
         for number, offsets in unread.items():
             first = offsets.start
             while first < offsets.stop and listed < most:
                 request = ListMovedKeys(
                     pchannel=logs[number], vcid=erasure.vcids[number], number=number,
-                    asker=division.number, first=first, end=offsets.stop, most_keys=most - listed,
-                    first_count=division.first, counts=division.counts,
+                    first=first, end=offsets.stop, most_keys=most - listed,
                 )  # fmt: skip
                 page = await self._ask(request.pchannel, request)
                 if page.end <= first:
                     break  # its new leader has compacted less
                 self._pace.start()
-                for key, *write in zip(page.keys, page.counts, page.tombstones, strict=True):
-                    known = _write_of(keys, key)
-                    if known is None or known.partitions <= write[0]:
-                        keys.put(key, 2 * write[0] + write[1])
+                for key, count in zip(page.keys, page.counts, strict=True):
+                    if keys.get(key) < count:
+                        keys.put(key, count)
                     listed += 1
                     if listed % 100 == 0:
                         await self._pace.rest()
@@ -228,13 +226,8 @@ class Eraser:
             raise Unavailable(f"the leader of {log} does not answer") from error
 
 
-def _write_of(keys: KeyMap, key: bytes) -> Write | None:
-    packed = keys.get(key)
-    return None if packed < 0 else Write(packed // 2, bool(packed % 2))
-
-
 class _ErasingPass(CompactionPass):
-    """Rewrites slices as a compaction does, but judges by the keys of other partitions.
+    """Rewrites slices as a compaction does, but judges by the tombstones of other partitions.
 
     Attributes:
         suspects: the ranges of offsets with remaining values whose keys may be elsewhere.
@@ -326,13 +319,13 @@ class _ErasingPass(CompactionPass):
         count = count_of_offset(self._cuts, offset)
         if not self._division.may_be_elsewhere(key, count):
             return True
-        newest = None if keys is None else _write_of(keys, key)
-        verdict = self._division.judge(key, count, newest)
+        deleted = -1 if keys is None else keys.get(key)
+        verdict = self._division.judge(key, count, deleted)
         if verdict is Verdict.GOES and offset < self._last_offset:
             return False
-        if newest is not None and verdict is not Verdict.STAYS:
+        if verdict is not Verdict.STAYS:
             waiting = self.blocked_by_last if verdict is Verdict.GOES else self.blocked
-            waiting.add(partition_of(key, newest.partitions))
+            waiting.add(partition_of(key, deleted))
         self._note_suspect(offset)
         return True
 

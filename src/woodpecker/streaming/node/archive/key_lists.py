@@ -7,7 +7,7 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.streaming.codec.kafka_records import KeyedRecord
 from woodpecker.streaming.codec.slices import Entry
-from woodpecker.streaming.core.archive.moved_keys import Division, Write, placed_by
+from woodpecker.streaming.core.archive.moved_keys import placed_by
 from woodpecker.streaming.core.channels.growth import last_count
 from woodpecker.streaming.core.read.start import channel_in
 from woodpecker.streaming.core.refusals import Refused
@@ -58,36 +58,26 @@ async def report_erasure(leader: PchannelLeader, request: GetErasure) -> Erasure
 
 
 async def list_moved_keys(leader: PchannelLeader, request: ListMovedKeys) -> MovedKeys:
-    """List one page of keys. Raises: Refused."""
+    """List one page of the tombstones that murmur2 has placed [C1425]. Raises: Refused."""
     fold, vcid, clock = leader.sequencer.fold, request.vcid, leader.runtime.monotonic_ms
     channel_in(fold, vcid)
-    asker, cuts = (
-        Division(request.asker, request.first_count, request.counts),
-        fold.growths.of(vcid),
-    )
+    cuts = fold.growths.of(vcid)
     end = max(request.first, min(request.end, fold.archives.of(vcid).clean_offset))
     first = max(request.first, cuts[0].offset if cuts else end)
     keys: list[bytes] = []
-    writes: list[Write] = []
+    counts: list[int] = []
     room_bytes, until_ms = PAGE_BYTES, clock() + PAGE_MS
     async with aclosing(_records(leader, vcid, first, end)) as records:
         async for offset, record in records:
-            key = record.key
+            key = record.key if record.is_tombstone else None
             if key is not None and (count := placed_by(key, offset, cuts, request.number)):
-                write = Write(count, record.is_tombstone)
-                if asker.needs(key, write):
-                    keys.append(key)
-                    writes.append(write)
-                    room_bytes -= len(key) + _ROW_BYTES
+                keys.append(key)
+                counts.append(count)
+                room_bytes -= len(key) + _ROW_BYTES
             if room_bytes <= 0 or len(keys) >= request.most_keys or clock() >= until_ms:
                 end = offset + 1
                 break
-    return MovedKeys(
-        end=end,
-        keys=keys,
-        counts=[write.partitions for write in writes],
-        tombstones=[write.is_tombstone for write in writes],
-    )
+    return MovedKeys(end=end, keys=keys, counts=counts)
 
 
 async def _records(
