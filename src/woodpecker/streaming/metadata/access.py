@@ -23,6 +23,7 @@ from woodpecker.streaming.core.backup.notes import (
     takes_away,
     within,
 )
+from woodpecker.streaming.core.features import OWNERS
 from woodpecker.streaming.metadata.features import read_level
 from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
@@ -58,6 +59,7 @@ class AccessRecords:
         self._seen: Seen[Rules] | None = None
         # Without it, a slow poll could bring back the rules from before this member's own change.
         self._applying = asyncio.Lock()
+        self._level = 0
 
     async def load(self) -> Rules:
         """As they are. Raises: Unavailable, Corrupt, InvalidRequest."""
@@ -152,7 +154,10 @@ class AccessRecords:
         """Return the rules before and after the change."""
         before = after = Rules()
         replaced: Rules | None = None
-        level, now_us = await read_level(self._records), self._runtime.now_us()
+        # The level is never lowered, so a member reads it only until it has seen that of owners.
+        if self._level < OWNERS:
+            self._level = await read_level(self._records)
+        level, now_us = self._level, self._runtime.now_us()
 
         def decided(found: Rules | None) -> Rules:
             nonlocal before, after
