@@ -104,7 +104,7 @@ AREAS = {
         code="/tests/hunt.py /tests/release*.py /tests/seeds.py /tests/tiers.py",
     ),
     # This one comes last, because the others have some of its files.
-    "kafka": Area(tests="kafka/*", code="kafka/*", short="kafka/test_up.py kafka/test_login.py"),
+    "kafka": Area(tests="kafka/*", code="kafka/*", short="kafka/test_login.py"),
 }
 
 
