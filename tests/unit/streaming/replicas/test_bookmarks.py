@@ -158,6 +158,24 @@ async def test_wait_for_refuses_what_belongs_to_another_channel():
 
 
 @on_virtual_time
+async def test_a_state_whose_apply_has_raised_is_not_resumed():
+    rows = []
+
+    def apply(messages):
+        rows.append(messages[0])
+        raise OSError
+
+    async with database(1) as db, db.rows.producer() as producer:
+        replica = await db.rows.replica(apply)
+        await producer.send_many([b"a", b"b"])
+        with pytest.raises(OSError):
+            await replica.catch_up()
+        with pytest.raises(wp.InvalidRequest, match=r"let apply store messages\.bookmark"):
+            await db.rows.replica(rows.extend, resume=replica.bookmark)
+        await replica.close()
+
+
+@on_virtual_time
 async def test_a_bookmark_from_the_middle_of_apply_is_safe_for_every_use():
     """The state has the list already, but ``apply`` has not returned [C1700]."""
     rows, has_changed, may_return = [], asyncio.Event(), asyncio.Event()

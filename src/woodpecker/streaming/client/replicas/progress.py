@@ -176,10 +176,6 @@ class ReplicaProgress:
         )
         self._change = after
 
-    def note_failed(self) -> None:
-        """Note that ``apply`` has raised, so its list does not count."""
-        self._change = None
-
     def finish(self, step: Step) -> None:
         """Move past a step whose messages, if it has any, are applied."""
         assert self.reader is not None

@@ -398,7 +398,6 @@ class ChannelReplica(BaseReplica):
         try:
             await self._functions.apply_all(self._progress.to_apply(step))
         except Exception as error:
-            self._progress.note_failed()
             error.add_note(f"{self!r} was applying {describe_list(step.messages, error)}")
             raise
 

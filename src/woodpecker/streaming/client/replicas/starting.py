@@ -202,8 +202,8 @@ class Starter:
         if self._resume.ahead:
             raise InvalidRequest(
                 f"{self._state!r}: resume= is a replica.bookmark that was taken while apply or load "
-                "ran, so the state may or may not have its next messages. Start with an empty "
-                "state, and let apply store messages.bookmark together with its changes"
+                "ran or after it failed, so the state may or may not have its next messages. "
+                "Start with an empty state, and let apply store messages.bookmark together with its changes"
             )
         saved = await self._positions_in(self._resume, "resume")
         error = self._progress.gap_in(await self._progress.verdicts(saved))
