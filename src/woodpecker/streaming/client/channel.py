@@ -379,7 +379,8 @@ class Channel(ChannelAdmin):
                 ``Tick``, or a duration such as ``"10m"``.
             seed: The replica from whose snapshot to start while ``name`` has none, or whose
                 bookmark ``resume`` is.
-            trim: Trim the channel to the oldest kept snapshot, but not past any subscription.
+            trim: Trim the channel to the oldest kept snapshot, but not past any subscription,
+                queue or Kafka group.
             snapshot_every: Save a snapshot in the background after this many messages.
             snapshot_every_s: Also save this long after the last snapshot, if anything has changed.
                 None turns that off.

@@ -172,7 +172,7 @@ class ChannelAdmin(QueueAdmin):
             missing_ok: Succeed if there is no such replica.
         Raises:
             NotFound: There is no such replica, and ``missing_ok`` is false.
-            InvalidRequest: The deletion needs ``force``, or you may not manage the channel.
+            InvalidRequest: The deletion needs ``force``, or you may not change the replica.
             Unavailable: The service is unreachable.
             OutcomeUnknown: The replica may have been deleted. Repeat the call with
                 ``missing_ok=True``.

@@ -188,7 +188,7 @@ class SharedSubscription:
         delivery. A second call has no effect. The errors are those of ``flush``.
 
         A ``run`` in another task is cancelled first and raises ``Closed``, so no job runs after
-        this call, unless a job has made it.
+        this call, unless a job has made it. A blocking ``run`` without ``processes`` returns.
         """
         await self._close_after(sys.exception())
 
