@@ -12,6 +12,7 @@ from woodpecker.streaming.core.channels.topic_attributes import INHERITED
 from woodpecker.tools import backup
 from woodpecker.tools.backup.extracting import active_channels
 from woodpecker.tools.backup.parts import Parts, restore_parts
+from woodpecker.tools.backup.restoring import Choices
 from woodpecker.tools.backup.sources import DirectorySource
 
 HERE = Path(__file__).parent
@@ -55,7 +56,8 @@ async def test_each_channel_is_the_same_as_after_a_whole_restore(archive, tmp_pa
     names = [one.name for one in active_channels(source).values() if not one.topic]
     assert names
     async with wp.connect(tmp_path / "whole") as whole, wp.connect(tmp_path / "new") as new:
-        await backup.restore(whole, tmp_path / "saved", lambda *_: None)
+        choices = Choices(confirms_users=True)
+        await backup.restore(whole, tmp_path / "saved", lambda *_: None, choices=choices)
         async with (
             Standalone(whole) as first,
             first.connect() as expected,

@@ -82,7 +82,7 @@ async def test_a_running_cluster_is_refused_and_a_killed_one_opens_whole(cluster
     early = cluster.member(cluster.new, "c")
     with pytest.raises(AssertionError):
         await early.start()
-    assert "runs a release before 0.6.0" in early.log
+    assert "runs a release before 0.7.0" in early.log
     assert "stop all members, back up the store with the old version" in early.log
     assert "stop all members" in await cluster.run(cluster.new, "user", "add", "shop", code=3)
     await cluster.run(cluster.old, "produce", "orders", lines=["last"])
