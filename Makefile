@@ -104,7 +104,7 @@ test-integration: $(DEV)
 	@$(PYTEST) --tier integration $(BY_FILE) $(ARGS)
 
 test-areas: $(DEV)
-	@$(PYTEST) --tier integration --only-areas --skip-unchanged --record-areas $(BY_FILE) $(ARGS)
+	@$(PYTEST) --tier integration --tier kill --only-areas --skip-unchanged --record-areas $(BY_FILE) $(ARGS)
 
 test-deep: $(DEV)
 	@$(PYTEST) --tier deep $(BY_FILE) $(ARGS)

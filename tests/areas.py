@@ -25,6 +25,7 @@ HEADER = (
 )
 # A new version of a library can break any area.
 PINS = "constraints-dev.txt"
+TIERS = ["integration", "kill"]
 
 
 @dataclass(frozen=True)
@@ -47,6 +48,11 @@ class Area:
 
 
 AREAS = {
+    "access": Area(
+        tests="integration/access/* kafka/test_oauth* kafka/test_acls.py",
+        code="streaming/auth/* streaming/core/access/* streaming/requests/* base/security/*",
+        short="integration/access/test_strangers.py",
+    ),
     "benchmarks": Area(
         tests="benchmarks/* integration/bench/* unit/bench/* kafka/test_bench.py",
         code="bench/* cli/dev/bench* /benchmarks/*",
@@ -55,7 +61,8 @@ AREAS = {
     "buckets": Area(
         tests="conformance/test_object_stores.py conformance/test_s3_faults.py "
         "integration/stores/test_buckets.py integration/stores/test_racing_writes.py "
-        "integration/stores/test_unusual_stores.py integration/stores/test_whole_life.py",
+        "integration/stores/test_unusual_stores.py integration/stores/test_whole_life.py "
+        "faults/test_accounts.py faults/test_sharded_bank.py",
         code="log/storage/* app/store/*",
     ),
     "cli": Area(
@@ -63,12 +70,20 @@ AREAS = {
         code="cli/* config/*",
         short="integration/cli/test_cli_imports.py",
     ),
+    "cluster": Area(
+        tests="integration/cluster/* integration/logstore/*",
+        code="server/roles/* server/child.py server/process.py log/journal/* log/rpc/*",
+        short="integration/cluster/test_streaming_up.py integration/logstore/test_node_kill.py",
+    ),
     "console": Area(
         tests="integration/console/*",
         code="server/console/* cli/cluster/ui.py",
         short="integration/console/test_console_api.py",
     ),
-    "etcd": Area(tests="integration/*/test_etcd_*", code="log/metadata/*"),
+    "etcd": Area(
+        tests="integration/stores/test_etcd_* conformance/test_metadata_stores.py",
+        code="log/metadata/*",
+    ),
     "iceberg": Area(
         tests="integration/iceberg/* unit/tables/*",
         code="tables/* cli/*/iceberg* streaming/*/iceberg*",
@@ -86,13 +101,13 @@ AREAS = {
         tests="integration/monitoring/*",
         code="observability/* server/*metrics.py server/http* streaming/meters/* /deploy/monitoring/*",
     ),
-    "oauth": Area(
-        tests="kafka/test_oauth* integration/access/test_one_issuer.py",
-        code="streaming/auth/* base/security/*",
-    ),
     "programs": Area(
         tests="integration/programs/* compatibility/portable/*",
         code="base/* blocking/* streaming/client/queues/*",
+    ),
+    "releases": Area(
+        tests="integration/releases/*",
+        code="streaming/proto/* streaming/transport/* streaming/frames.py",
     ),
     "test-broker": Area(
         tests="kafka/test_fixture.py kafka/test_broker_for_tests.py kafka/test_broker_isolation.py",
@@ -100,7 +115,7 @@ AREAS = {
         short="kafka/test_broker_for_tests.py",
     ),
     "test-tools": Area(
-        tests="unit/testing/* mutation/*",
+        tests="unit/testing/* mutation/* faults/power/*",
         code="/tests/hunt.py /tests/release*.py /tests/seeds.py /tests/tiers.py",
     ),
     # This one comes last, because the others have some of its files.
@@ -190,7 +205,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if not config.option.record_areas or hasattr(config, "workerinput"):
         return
-    if cpu_times.is_partial(config) or config.option.tier != ["integration"]:
+    if cpu_times.is_partial(config) or config.option.tier != TIERS:
         raise pytest.UsageError("--record-areas needs all their tests: run `make test-areas`")
     config.pluginmanager.register(Recorder())
 
@@ -199,7 +214,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     skipped = unchanged() if config.option.skip_unchanged else []
     selected, others = [], []
     for item in items:
-        name = area_of(item.nodeid) if tiers.tier_of(item) == "integration" else None
+        name = area_of(item.nodeid) if tiers.tier_of(item) in TIERS else None
         runs = name not in skipped and (name or not config.option.only_areas)
         (selected if runs else others).append(item)
     config.hook.pytest_deselected(items=others)

@@ -114,7 +114,7 @@ def long_tests(seed, seconds, clock=time.monotonic):
     """Yield the commands that do not depend on a round's seeds. The slow tests get what time is left."""
     end_s = clock() + seconds
     yield {"counts": ["benchmarks.counts"]}
-    areas = ["--tier=integration", "--only-areas", "-n2", "--dist=loadfile"]
+    areas = ["--tier=integration", "--tier=kill", "--only-areas", "-n2", "--dist=loadfile"]
     yield {"areas": ["pytest", "-q", "--timeout=600", *areas]}
     left_s = max(0, int(end_s - clock()))
     yield {"slow": [*hunting_command(seed, left_s), "--tier=slow", "-m", "not alone"]}
