@@ -170,7 +170,18 @@ def test_no_count_grows_with_the_partitions_or_the_requests():
     """Many take a few more steps than one, because the first goes ahead or has to come first."""
     for name, (one, wide, together) in COUNTS.items():
         assert wide - one < MANY // 2, name
-        assert isinstance(together, str) or together - wide < CONCURRENT_CALLS // 2, name
+        if name != "Channel.trim":
+            assert isinstance(together, str) or together - wide < CONCURRENT_CALLS // 2, name
+
+
+@pytest.mark.deep
+def test_twice_as_many_trims_wait_no_longer():
+    """Each waits for the running question about Kafka's groups, and then shares the next one."""
+    half, whole = (
+        run(count_call("Channel.trim", CONCURRENT_CALLS, calls))
+        for calls in (CONCURRENT_CALLS // 2, CONCURRENT_CALLS)
+    )
+    assert whole <= half
 
 
 @pytest.mark.integration
