@@ -9,6 +9,7 @@ from tests.unit.streaming.node.kit import LOG, VCID, P, consume, one_node, produ
 from tests.unit.streaming.node.test_archive_rounds import archived, write_object
 
 from woodpecker.errors import Unavailable
+from woodpecker.log.rules.rolling import STAGED_AGE_S
 from woodpecker.log.segments.object.store import NOTHING
 from woodpecker.log.upkeep.retention import drop_trimmed
 from woodpecker.log.upkeep.sealing import seal_log
@@ -78,6 +79,8 @@ async def test_an_idle_log_is_trimmed_behind_its_archive_and_falls_silent(mode):
         last = [await producing.put(b"%d" % n) for n in range(3)][-1]
         await keep_sealing(cluster)
         assert (await cluster.log.describe()).segments[0].base_seq > last.seq
+        # A file in front of a bucket is closed once more, when its last records are this old.
+        await asyncio.sleep(STAGED_AGE_S)
         before = len(member.site.on_objects.requests), member.leader.sequencer.acked
         await asyncio.sleep(300)
         assert (len(member.site.on_objects.requests), member.leader.sequencer.acked) == before
