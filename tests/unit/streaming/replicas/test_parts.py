@@ -170,8 +170,10 @@ async def test_parts_are_spread_over_the_members_and_survive_the_death_of_one(se
             asyncio.get_running_loop().call_soon(cluster.kill, parts._context.node)
         return await answer(parts, request)
 
-    monkeypatch.setattr(Parts, "answer", counted)
     save = await Save.begin(service)
+    # Each member first reads the replica's record, and the quickest would take all parts meanwhile.
+    await save.put_all(9)
+    monkeypatch.setattr(Parts, "answer", counted)
     await save.put_all(60)
     # A member that answers sooner gets more.
     assert len(served) == 3 and max(served.values()) < served.total() * 2 / 3

@@ -32,7 +32,9 @@ def questions(monkeypatch):
     """The partitions whose leaders are asked about a position from now on."""
     found, ask = [], ReplicaProgress.verdict
     monkeypatch.setattr(
-        ReplicaProgress, "verdict", lambda *given: found.append(given[1]) or ask(*given)
+        ReplicaProgress,
+        "verdict",
+        lambda *given, **more: found.append(given[1]) or ask(*given, **more),
     )
     return found
 
