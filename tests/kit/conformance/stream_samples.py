@@ -371,6 +371,7 @@ _CURSOR = requests.CursorState(
     done=PLACE,
     ranges=((BARE, Position(11, tick=4)),),
     where=WHERE,
+    is_new=True,
 )
 _CHANNEL = requests.Channel(
     name="orders",

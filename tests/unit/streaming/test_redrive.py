@@ -16,6 +16,9 @@ from woodpecker.streaming.node.queues import redriving
 from woodpecker.streaming.requests import Move
 from woodpecker.streaming.requests.queues import RedriveJobs
 from woodpecker.testing.virtual import on_virtual_time
+from woodpecker.tools.backup.parts import Parts, restore_parts
+from woodpecker.tools.backup.restoring import Choices
+from woodpecker.tools.backup.sources import DirectorySource
 
 
 async def give_up(jobs, *messages, **options):
@@ -191,3 +194,22 @@ async def test_a_restore_keeps_redriven_jobs_and_the_letters_that_are_still_to_g
             jobs = await service.native.open_channel("jobs")
             assert await jobs.redrive("resize") == Redrive(messages=1, skipped=0)
             assert [job.id for job in await drain(jobs)] == ids[::-1]
+
+
+@on_virtual_time
+async def test_a_channel_restored_under_another_name_says_why_it_finds_no_letters(tmp_path, caplog):
+    async with a_store() as store, service_on(store) as service:
+        await give_up(await service.native.create_channel("jobs"), b"a", b"b")
+        await back_up(store, tmp_path)
+        source, parts = DirectorySource(tmp_path), Parts(channels={"copy": "jobs"})
+        members = service.native.environment
+        await restore_parts(store, members, source, parts, lambda *_: None, Choices())
+        copy = await service.native.open_channel("copy")
+        for _ in range(2):
+            with pytest.raises(wp.NotFound, match="restored under another name"):
+                await copy.redrive("resize")
+
+        await give_up(copy, b"c")
+        assert await copy.redrive("resize") == Redrive(messages=1, skipped=0)
+        assert "given up 3 jobs" in caplog.text
+        assert await copy.redrive("resize") == Redrive(messages=0, skipped=0)

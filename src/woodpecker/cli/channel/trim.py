@@ -86,7 +86,7 @@ def trim(
 
 def _print_advice(name: str, behind: tuple[str, ...], partitions: int) -> None:
     """Say how each subscription continues. A needless reset would repeat finished work."""
-    from woodpecker.streaming.client.queues.redrive import CURSOR_PREFIX
+    from woodpecker.streaming.core.queues.redrive_cursors import CURSOR_PREFIX
     from woodpecker.streaming.core.removal import HolderKind, holder_of
     from woodpecker.tables.iceberg.core.names import table_of
 

@@ -61,6 +61,7 @@ from woodpecker.streaming.node.partition_ends import list_ends
 from woodpecker.streaming.node.parts import Parts
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
 from woodpecker.streaming.node.queues.opening import open_shared
+from woodpecker.streaming.node.queues.redrive_access import RedriveAccess
 from woodpecker.streaming.node.queues.requests import QueueRequests
 from woodpecker.streaming.node.queues.work_stream import WorkStream
 from woodpecker.streaming.node.quotas import Quotas
@@ -178,7 +179,7 @@ class StreamingNode:
         stamps: Stamps | None = None,
     ) -> None:
         records, self._dead_letters = StreamRecords(store, runtime), DeadLetters(runtime, outlet)
-        self.node, self.address, self.zone = node, address, zone
+        self.node, self.address, self.zone, self._dialer = node, address, zone, dialer
         self._host, self._claim, self._forgetting = host, claim, Scope(runtime)
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
         self.catalog, self.lost = NodeCatalog(records, runtime, self.relay), asyncio.Event()
@@ -220,6 +221,10 @@ class StreamingNode:
     @cached_property
     def _parts(self) -> Parts:
         return Parts(self._context)
+
+    @cached_property
+    def _redrives(self) -> RedriveAccess:
+        return RedriveAccess(self._context, self._dialer, self._answer)
 
     def _add_meters(self) -> None:
         meters = self.memory.meters
@@ -558,7 +563,7 @@ class StreamingNode:
         await channel_authorizer.look_up(
             self.catalog, leader.sequencer.fold, getattr(request, "vcid", 0)
         )
-        channel_authorizer.check(request, leader.sequencer.fold)
+        await self._redrives.check(channel_authorizer, request, leader.sequencer.fold)
         if (
             isinstance(request, requests.CommitCursor | requests.DeleteCursor)
             and logs_in(request.cursor)

@@ -157,6 +157,7 @@ class CursorState:
     ranges: tuple[tuple[Position, Position], ...] = ()
     where: Where = ANYTHING
     owner: str = ""
+    is_new: bool = False  # this request created it; set only for the progress of a redrive
 
 
 @declare(Service.HANDLER, needs=Action.READ)

@@ -684,7 +684,7 @@ class CommitCursorRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., cursor: _Optional[str] = ..., generation: _Optional[int] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., ranges: _Optional[_Iterable[_Union[PositionRange, _Mapping]]] = ..., reset: bool = ..., can_wait: bool = ...) -> None: ...
 
 class CursorState(_message.Message):
-    __slots__ = ("cursor", "vcid", "generation", "holder", "done", "ranges", "where", "owner")
+    __slots__ = ("cursor", "vcid", "generation", "holder", "done", "ranges", "where", "owner", "is_new")
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
@@ -693,6 +693,7 @@ class CursorState(_message.Message):
     RANGES_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
+    IS_NEW_FIELD_NUMBER: _ClassVar[int]
     cursor: str
     vcid: int
     generation: int
@@ -701,7 +702,8 @@ class CursorState(_message.Message):
     ranges: _containers.RepeatedCompositeFieldContainer[PositionRange]
     where: _values_pb2.Where
     owner: str
-    def __init__(self, cursor: _Optional[str] = ..., vcid: _Optional[int] = ..., generation: _Optional[int] = ..., holder: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., ranges: _Optional[_Iterable[_Union[PositionRange, _Mapping]]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., owner: _Optional[str] = ...) -> None: ...
+    is_new: bool
+    def __init__(self, cursor: _Optional[str] = ..., vcid: _Optional[int] = ..., generation: _Optional[int] = ..., holder: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., ranges: _Optional[_Iterable[_Union[PositionRange, _Mapping]]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., owner: _Optional[str] = ..., is_new: bool = ...) -> None: ...
 
 class ListCursorsRequest(_message.Message):
     __slots__ = ("pchannel", "vcid", "removal")

@@ -95,6 +95,7 @@ class QueueAdmin:
         Raises:
             InvalidRequest: There is no dead-letter channel, you may not reset the subscription, too
                 many redriven jobs wait, or this handle does not cover all partitions.
+            NotFound: The subscription has given up jobs, but its first redrive finds no letter.
             OutcomeUnknown: Some letters may have been sent back. Repeat the call.
             Fenced: Another redrive of this subscription has started.
         """
@@ -124,7 +125,7 @@ class QueueAdmin:
             if dead_letters or state.dead or not target.endswith(DEFAULT_SUFFIX):
                 raise
             holders = []  # the default channel is created for the first letter
-        return await Redriving(self._env, sources, cursor).run(holders)
+        return await Redriving(self._env, sources, cursor).run(holders, state.dead)
 
     def _admin_of(self, info: ChannelInfo) -> SubscriptionAdmin:
         return SubscriptionAdmin(self._env, self._lanes.consume(info.pchannel), info)

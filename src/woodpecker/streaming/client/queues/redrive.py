@@ -4,31 +4,26 @@ An ordinary subscription on the dead-letter channel remembers which letters have
 moves only past letters whose job is durably reopened, so an interrupted run loses none.
 """
 
-import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import suppress
-from hashlib import sha256
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.waves import together
 from woodpecker.base.text import counted
-from woodpecker.errors import InvalidRequest, NotFound, OutOfRange
-from woodpecker.log.rules.ids import MAX_NAME_CHARS, check_name
+from woodpecker.errors import NotFound, OutOfRange
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.subscriptions.admin import Lag, SubscriptionAdmin
 from woodpecker.streaming.core.queues import dead_letters
+from woodpecker.streaming.core.queues.redrive_cursors import cursor_for
 from woodpecker.streaming.core.values import Position, Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import CursorState
 from woodpecker.streaming.requests.queues import MOST_REDRIVEN, RedriveJobs
 
 STEP_BYTES = 1 << 20  # progress is stored after this much
-CURSOR_PREFIX = "redrive@"
-CURSOR_MAX_CHARS = MAX_NAME_CHARS - 20  # the server puts the channel's number in front
 _NUMBER_MAX_CHARS = 18
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -46,17 +41,6 @@ class Redrive:
 
     messages: int
     skipped: int
-
-
-def cursor_for(channel: str, subscription: str) -> str:
-    """Return the name of the subscription that remembers which dead letters were sent back."""
-    name = f"{CURSOR_PREFIX}{subscription}@{channel}"
-    with suppress(InvalidRequest):
-        if "@" not in subscription and len(name) <= CURSOR_MAX_CHARS:
-            return check_name(name, "cursor")
-    # The plain name would be too long, invalid or ambiguous.
-    digest = sha256(f"{channel} {subscription}".encode()).hexdigest()[:16]
-    return f"{CURSOR_PREFIX}{digest}@{channel}"[:CURSOR_MAX_CHARS]
 
 
 def _letters_of(channel: str, subscription: str) -> Where:
@@ -89,19 +73,27 @@ class Redriving:
         self._subscription = subscription
         self._messages = self._skipped = 0
 
-    async def run(self, holders: Sequence[SubscriptionAdmin]) -> Redrive:
+    async def run(self, holders: Sequence[SubscriptionAdmin], dead: int) -> Redrive:
         """Send back what these partitions of the dead-letter channel hold now.
 
-        Raises: Fenced: another run has begun. The errors of ``ask_owner`` and ``SubscriptionAdmin``.
+        Args:
+            dead: how many jobs the queue had given up before this call.
+
+        Raises:
+            Fenced: another run has begun. Also the errors of ``ask_owner`` and ``SubscriptionAdmin``.
+            NotFound: none of those jobs has a letter here, and no earlier run has sent any back.
         """
         channel = self._sources[0].name
         cursor = cursor_for(channel, self._subscription)
         where = _letters_of(channel, self._subscription)
         # All ends are fixed first, so that messages which fail again are left for the next run.
-        ends = await asyncio.gather(*(part.end() for part in holders))
+        ends = await together(SubscriptionAdmin.end, holders)
+        is_first = True
         for part, end in zip(holders, ends, strict=True):
+            state = await part.take_over(cursor, where)
+            is_first &= state.is_new
             try:
-                await self._send_back(part, await part.take_over(cursor, where), end)
+                await self._send_back(part, state, end)
             except OutOfRange:
                 # Retention or a trim has removed letters before they were sent back.
                 await part.reset(cursor, Start(form=StartForm.EARLIEST))
@@ -112,7 +104,27 @@ class Redriving:
                 "back without them: process those from the dead-letter channel",
                 channel, counted(self._skipped, "dead letter"), self._subscription,
             )  # fmt: skip
+        # After the first run, missing letters may be those that were sent back.
+        if is_first and self._messages + self._skipped < dead:
+            await self._report_missing(holders, dead)
         return Redrive(messages=self._messages, skipped=self._skipped)
+
+    async def _report_missing(self, holders: Sequence[SubscriptionAdmin], dead: int) -> None:
+        """Warn that the first run has found too few letters. Raises: NotFound: it found none."""
+        channel, found = self._sources[0].name, self._messages + self._skipped
+        text = (
+            f"queue {self._subscription!r} of {channel!r} has given up {counted(dead, 'job')}, but "
+            f"the dead-letter channel has {counted(found, 'letter')} of it. If {channel!r} was "
+            "restored under another name, older letters name the original channel and cannot go "
+            "back to this one: process them from the dead-letter channel, or reset the queue. "
+            "Letters may also have expired, been dropped, or gone to another channel (--dead-letters)"
+        )
+        if not found:
+            # With stored progress, a repeat would look like a success.
+            cursor = cursor_for(channel, self._subscription)
+            await together(lambda part: part.delete(cursor), holders)
+            raise NotFound(text)
+        _log.warning("%s", text)
 
     async def _send_back(self, part: SubscriptionAdmin, state: CursorState, end: Position) -> None:
         if state.done >= end:

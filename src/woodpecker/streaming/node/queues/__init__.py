@@ -22,6 +22,6 @@ on single messages.
    passes in.
 
 ``requests.py`` answers the requests that describe, reset and delete queues, and ``redriving.py``
-reopens the originals of dead letters. The side of a native worker is in
-``streaming/client/queues``.
+reopens the originals of dead letters. ``redrive_access.py`` decides who may change the progress of a
+redrive. The side of a native worker is in ``streaming/client/queues``.
 """

@@ -12,6 +12,7 @@ from woodpecker.streaming.core.queues.records import (
     StartQueue,
     name_problem,
 )
+from woodpecker.streaming.core.queues.redrive_cursors import is_redrive_cursor
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.node.ownership import claim
@@ -94,6 +95,8 @@ class Queues:
         check_settings(settings)
         if problem := name_problem(name):
             raise invalid(problem)
+        if is_redrive_cursor(name):
+            raise invalid(f"{name!r} is reserved for the progress of a redrive: use another name")
         ordinary = await leader.subscriptions.store()
         if await ordinary.has((vcid, name)):
             raise invalid(

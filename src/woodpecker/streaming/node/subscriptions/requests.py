@@ -4,6 +4,7 @@
 """
 
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 
 from woodpecker.errors import InvalidRequest
@@ -12,6 +13,7 @@ from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.queues.redrive_cursors import is_redrive_cursor
 from woodpecker.streaming.core.read.start import channel_in, out_of_range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.subscriptions.cursors import (
@@ -68,6 +70,10 @@ async def _change(
         return caller.subscription_problem(action, serving.sequencer.fold, *key) or decide(found)
 
     store = await serving.subscriptions.store()
+    if is_redrive_cursor(request.cursor):
+        # It has no owner, and the caller was checked against its queue [C1602].
+        is_new = not await store.has(key)
+        return replace(_answer(serving, key, await store.change(key, decide)), is_new=is_new)
     return _answer(serving, key, await store.change(key, guarded, owner))
 
 
