@@ -3,7 +3,8 @@
 ``make test-times`` rewrites the record. It has CPU times, because a busy machine hardly changes them.
 A test function is judged by the mean of its cases, so new parameters do not outdate the record.
 
-An outdated record only costs time: a new test stays fast, and a name that is gone matches nothing.
+An outdated record only costs time: a new test stays fast unless its whole file is
+postponed, and a name that is gone matches nothing.
 """
 
 import functools
@@ -16,7 +17,9 @@ from statistics import fmean
 import pytest
 
 RECORD = Path(__file__).with_suffix(".txt")
-LIMIT_MS = 40
+LIMIT_MS = 15
+# This stands for all functions of a file, which the fast tier then need not import.
+ALL = "*"
 HEADER = (
     "# Written by `make test-times`. These tests run in the deep tier. CPU time per case, in ms.\n"
 )
@@ -37,14 +40,19 @@ def is_partial(config: pytest.Config) -> bool:
 
 
 def to_text(times_ms: dict[str, float]) -> str:
-    cases = defaultdict(list)
+    files = defaultdict(lambda: defaultdict(list))
     for test, ms in times_ms.items():
-        cases[split(test)].append(ms)
-    files = defaultdict(str)
-    for (file, function), spent_ms in sorted(cases.items()):
-        if fmean(spent_ms) > LIMIT_MS:
-            files[file] += f"{fmean(spent_ms):6.0f} {function}\n"
-    return HEADER + "".join(f"{file}\n{lines}" for file, lines in files.items())
+        file, function = split(test)
+        files[file][function].append(ms)
+    text = HEADER
+    for file, functions in sorted(files.items()):
+        means_ms = {function: fmean(spent_ms) for function, spent_ms in sorted(functions.items())}
+        long_ms = {function: ms for function, ms in means_ms.items() if ms > LIMIT_MS}
+        if long_ms == means_ms:
+            long_ms = {ALL: fmean(means_ms.values())}
+        if long_ms:
+            text += f"{file}\n" + "".join(f"{ms:6.0f} {name}\n" for name, ms in long_ms.items())
+    return text
 
 
 def from_text(text: str) -> dict[str, set[str]]:

@@ -46,6 +46,7 @@ FOLDERS = {
 
 # These tests read all the source, and ``make check`` runs them too.
 POSTPONED_FOLDER = "tests/architecture/"
+SMOKE_FILE = "tests/test_smoke.py"
 
 # These folders run whole clusters under load, and come first, in this order. See ``scheduling.py``.
 HEAVIEST = ["faults", "combinations", "kafka"]
@@ -105,7 +106,12 @@ def is_postponed(item: pytest.Item) -> bool:
     if tier_of(item) != "fast" or item.get_closest_marker("smoke"):
         return False
     file, function = cpu_times.split(item.nodeid)
-    return file.startswith(POSTPONED_FOLDER) or function in cpu_times.recorded().get(file, ())
+    return is_wholly_postponed(file) or function in cpu_times.recorded().get(file, ())
+
+
+def is_wholly_postponed(file: str) -> bool:
+    is_long = cpu_times.ALL in cpu_times.recorded().get(file, ())
+    return file.startswith(POSTPONED_FOLDER) or (is_long and file != SMOKE_FILE)
 
 
 def is_imported(path: Path, chosen: list[str]) -> bool:
@@ -127,8 +133,21 @@ def _chosen(config: pytest.Config) -> list[str]:
     return config.getoption("--tier") or TIERS[:-1]
 
 
+def _wants_all(config: pytest.Config) -> bool:
+    return bool(config.getoption("file_or_dir") or config.getoption("--ignore-times"))
+
+
+def _is_needed(path: Path, config: pytest.Config) -> bool:
+    """Compiling a file of tests takes longer than running the short ones in it."""
+    chosen = _chosen(config)
+    if chosen == ["fast"] and not _wants_all(config) and path.is_relative_to(ROOT):
+        name = path.relative_to(ROOT.parent).as_posix()
+        return is_imported(path, chosen) and not is_wholly_postponed(name)
+    return is_imported(path, chosen)
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    return None if is_imported(collection_path, _chosen(config)) else True
+    return None if _is_needed(collection_path, config) else True
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -141,7 +160,7 @@ def pytest_collection(session: pytest.Session) -> None:
     if worker is None or _chosen(config) != ["fast"] or config.getoption("file_or_dir"):
         return
     # The other folders are small, and some must load their ``conftest.py`` before their helpers.
-    files = sorted((ROOT / "unit").rglob("test_*.py"))
+    files = sorted(file for file in (ROOT / "unit").rglob("test_*.py") if _is_needed(file, config))
     for file in files[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
         # The collection meets the same error, and reports it.
         with suppress(Exception, pytest.skip.Exception):
@@ -150,7 +169,7 @@ def pytest_collection(session: pytest.Session) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     chosen, selected, others = _chosen(config), [], []
-    wants_all = config.getoption("file_or_dir") or config.getoption("--ignore-times")
+    wants_all = _wants_all(config)
     for item in items:
         tier = tier_of(item)
         if is_postponed(item) and not (wants_all and "fast" in chosen):
