@@ -44,7 +44,7 @@ help:
 	@echo '  make format     seconds       format the code, and fix what the linter can'
 	@echo '  make check      minutes       check style, types and imports, and test the architecture and the manual'
 	@echo '  make test-areas minutes       test the outer parts that you have changed, such as the console (after make servers)'
-	@echo '  make hunt       20 min        look for new bugs with fresh seeds and slow tests (MINUTES=20)'
+	@echo '  make hunt       20 to 45 min  try fresh seeds for MINUTES=20, beside all areas and some slow tests'
 	@echo
 	@echo 'More tests and demos:'
 	@echo '  make demo-channels     send the same data set through a channel, and kill the server twice'

@@ -313,7 +313,7 @@ def class_section(signatures: Signatures, module: str, node: ast.ClassDef) -> It
     body += [source_of(one) for _, one in members.values() if isinstance(one, ast.Assign)]
     if body or parents:
         head = f"class {node.name}({', '.join(parents)}):" if parents else f"class {node.name}:"
-        yield fenced("\n    ".join([head, *(body or ["..."])]))
+        yield fenced("\n    ".join([head, *body]) if body else f"{head} ...")
     yield from prose_of(node, node.name)
     for item in node.body:
         is_constructor = name_of(item) in ("__init__", "__new__")
