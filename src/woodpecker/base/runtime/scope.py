@@ -3,10 +3,11 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import Any, Self
+from weakref import WeakSet
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait, mark_error_seen
 from woodpecker.errors import Closed, WoodpeckerError
 
 FIRST_RESTART_MS = 200.0
@@ -36,7 +37,7 @@ class Scope:
         on_failure: makes the owner fail, if it cannot do without its ``background`` tasks.
     """
 
-    __slots__ = ("_on_failure", "_owner", "_runtime", "_tasks", "is_closed")
+    __slots__ = ("_finished", "_on_failure", "_owner", "_runtime", "_tasks", "is_closed")
 
     def __init__(
         self,
@@ -49,6 +50,7 @@ class Scope:
         self._owner = owner
         self._on_failure = on_failure
         self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._finished: WeakSet[asyncio.Task[Any]] | None = None  # from ``task``, and still in use
         self.is_closed = False
 
     def __len__(self) -> int:
@@ -83,7 +85,7 @@ class Scope:
             raise self._refusal()
         task = self._runtime.spawn(work, name)
         self._tasks[task] = None
-        task.add_done_callback(self._tasks.pop)
+        task.add_done_callback(self._keep_weakly)
         return task
 
     async def call[T](self, work: Coroutine[Any, Any, T], name: str) -> T:
@@ -116,6 +118,16 @@ class Scope:
         """End the tasks as ``close`` does, but accept new ones, for an owner that starts again."""
         caller = asyncio.current_task()
         await cancel_and_wait(*[task for task in self._tasks if task is not caller])
+        # An owner that has met one error does not collect those of its other tasks.
+        finished, self._finished = self._finished, None
+        for task in finished or ():
+            mark_error_seen(task)
+
+    def _keep_weakly(self, task: asyncio.Task[Any]) -> None:
+        del self._tasks[task]
+        if self._finished is None:
+            self._finished = WeakSet()
+        self._finished.add(task)
 
     def _refusal(self) -> Closed:
         return Closed(f"{self._owner} is closed")

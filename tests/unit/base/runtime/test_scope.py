@@ -1,6 +1,7 @@
 """A scope reports the errors of its tasks at once, and nothing in it outlives ``close``."""
 
 import asyncio
+import gc
 
 import pytest
 
@@ -137,3 +138,20 @@ async def test_a_task_does_not_start_eagerly_even_if_the_programs_tasks_do():
     assert not events
     await task
     assert events == ["ran"]
+
+
+async def test_closing_drops_the_errors_that_the_owner_no_longer_collects():
+    async def fail():
+        raise Unavailable("the store is down")
+
+    complaints = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, told: complaints.append(told))
+    async with Scope(SystemRuntime()) as scope:
+        first, second = scope.task(fail(), "first"), scope.task(fail(), "second")
+        with pytest.raises(Unavailable):
+            await first
+        await asyncio.sleep(0)
+        assert second.done() and not scope
+    del second
+    gc.collect()
+    assert complaints == []
