@@ -4,12 +4,10 @@ import asyncio
 
 import pytest
 from tests.integration.access.access_kit import GRANTS, TOPIC, Secured
-from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import up
 from tests.unit.cli.kit import Cli
 
 from woodpecker.base.security.credentials import Access
-from woodpecker.cli.channel import sizes
 from woodpecker.cli.common.output import bytes_text
 from woodpecker.cli.common.stream_session import work_with_admin
 from woodpecker.streaming.client import read_points
@@ -40,8 +38,7 @@ def row_of(cli, name):
     return " ".join(cli.ok("channel", "list", "--prefix", name, "--sizes").decode().split()[5:])
 
 
-def test_the_count_comes_from_the_offsets_and_one_size_is_shown(cli, monkeypatch):
-    monkeypatch.setattr(sizes, "with_streaming", None)
+def test_the_count_comes_from_the_offsets_and_one_size_is_shown(cli):
     fill(cli, "orders", "--partitions", "3")
     cli.ok("produce", "orders:0", "-m", "a")
     cli.ok("produce", "orders:2", "-m", "b")
@@ -98,18 +95,3 @@ def test_users_get_the_sizes_of_the_channels_that_they_see(tmp_path, monkeypatch
     finally:
         service.process.cleanup()
     assert found == {"write": {TOPIC: 3}, "shop": {"shop": 3}, "nobody": {}}
-
-
-def test_the_channels_of_the_previous_release_are_read(tmp_path, monkeypatch):
-    service = up(tmp_path)
-    service.options["env"] = released_env()
-    try:
-        asyncio.run(service.start())
-        cli = Cli(str(tmp_path / "store"))
-        fill(cli, "orders", "--partitions", "3")
-        monkeypatch.setattr(sizes, "READ_FOR_S", 60)
-        assert row_of(cli, "orders").startswith("orders 60 1.0 ")
-        monkeypatch.setattr(sizes, "READ_FOR_S", 0)
-        assert row_of(cli, "orders").startswith("orders at least ")
-    finally:
-        service.cleanup()
