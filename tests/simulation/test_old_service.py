@@ -17,7 +17,7 @@ from woodpecker.log.formats import keys
 from woodpecker.streaming.codec.records import COUNTERS, LAYOUT, PCHANNELS, VCHANNELS
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.access.users import with_quota
-from woodpecker.streaming.core.backup import repairing
+from woodpecker.streaming.core.backup import repairing, topic_notes
 from woodpecker.streaming.core.backup.stamps import PREFIX, stamps_in
 from woodpecker.streaming.core.channels import recovering
 from woodpecker.streaming.core.groups.records import home_of
@@ -238,6 +238,16 @@ async def an_old_retention(story):
     await stops_and_recovers(story, snapshot)
 
 
+async def an_old_retention_without_a_note(story):
+    """Only the logs know the retention of a topic that an earlier release has changed."""
+    snapshot = await before(story, story.keep_longer)
+    assert await story.put_back(snapshot), "old metadata is not noticed"
+    noted = [key for key in story.town.bucket.objects if topic_notes.PREFIX in key]
+    await story.town.objects.delete(noted)
+    await story.repair()
+    await story.check()
+
+
 async def a_lost_protection(story):
     snapshot = await before(story, lambda name: story.client.alter_channel(name, protected=True))
     put_back(story.town, snapshot)
@@ -389,7 +399,7 @@ MUTANTS = [
     (a_later_quota, (stamps, "LIST_MS", 1e9)),
     (a_later_broadcast, (service, "recovered_counters", without_broadcasts)),
     (an_old_retention, unchecked("_apply")),
-    (an_old_retention, (recovering, "_with_retention", lambda topic, _: topic)),
+    (an_old_retention_without_a_note, (recovering, "_with_retention", lambda topic, _: topic)),
     (a_lost_protection, unchecked("delete")),
     (a_topic_created_again, unchecked("_begin")),
     (a_parent_that_frees_space, unchecked("read")),
