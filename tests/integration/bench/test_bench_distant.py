@@ -16,7 +16,8 @@ from woodpecker.log.storage.cloud_stream import PART_BYTES
 async def test_requests_pass_the_delay_unchanged_and_are_counted(monkeypatch):
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.setenv(name, "any")
-    data = os.urandom(3_000_000)
+    # A larger write would first probe whether the bucket compares checksums.
+    data = os.urandom(1_000_000)
     async with started("localbucket") as place, delayed(place.storage, Distance(put_ms=5)) as far:
         objects = open_objects(far.url)
         await objects.create("a/1", data)

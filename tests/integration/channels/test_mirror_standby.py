@@ -146,7 +146,9 @@ def test_a_hidden_topic_and_a_write_after_the_promotion_are_reported(start, tmp_
     primary.produce("hidden", [("k", "read"), ("k", "unread")])
     primary.read_in_subscription("hidden", "mailer", 1)
     standby.run("mirror", "run", config, "--topics=hidden", "--once")
-    with pytest.raises((AssertionError, Refused), match="unfinished messages for 1 subscription"):
+    with pytest.raises(
+        (AssertionError, Refused), match="list hidden` there, and let each one finish"
+    ):
         standby.run("mirror", "promote", "hidden", config)
     standby.run("mirror", "promote", "hidden", config, "--allow=subscriptions:hidden")
 
