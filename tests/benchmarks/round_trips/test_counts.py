@@ -47,7 +47,7 @@ COUNTS = {
     "DescribeConfigs": (0, 0, 0),
     "CreateTopics": (7, 15, 9),
     "DeleteTopics": (9, 15, 11),
-    "CreatePartitions": (33, 46, 46),
+    "CreatePartitions": (33, 46, 48),
     "AlterConfigs": (14, 17, 14),
     "IncrementalAlterConfigs": (14, 17, 14),
     "AlterPartitionReassignments": (0, 0, 0),
