@@ -85,7 +85,7 @@ def _internal(title: str, fields: Mapping[str, str], *cells: Cell) -> Part:
 
 _KEPT = Cell(Fate.KEPT)
 _TARGETS = _dropped("The target has its own.")
-_ANEW = _dropped("They are made anew, and no reader depends on the old ones.")
+_REBUILT = _dropped("They are rebuilt, and no reader depends on the old ones.")
 _NO_SESSION = _dropped("A producer begins a new session in the new channel.")
 _ABORTED = _dropped("They are aborted, so no reader sees a part of one.")
 _JOIN = _dropped("They join again.")
@@ -319,7 +319,7 @@ _INTERNAL = (
             "ReplicaRecord": "folders stored_bytes",
             "Fold": "kept uncopied",
         },
-        _ANEW,
+        _REBUILT,
     ),
     _internal(
         "Processes, and the state of the copy itself",
@@ -334,7 +334,7 @@ _INTERNAL = (
             "RestoreRecord": "is_finished backup lacks",
             "Rules": "hold",
         },
-        _ANEW,
+        _REBUILT,
     ),
     _internal(
         "A limit that only the first release stored",
