@@ -352,6 +352,18 @@ async def test_a_reader_cannot_reset_a_group_that_has_no_owner_yet(use, client):
         assert await commit(company.kafka("ann", client), NAME, "orders", 0) == Error.NONE
 
 
+@readers_kinds
+@on_virtual_time
+async def test_a_reader_cannot_delete_an_object_that_has_no_owner_yet(kind):
+    async with a_company() as company:
+        await add_orders(company)
+        assert await kind.use(company, None)
+        await add_readers(company)
+        assert not await kind.delete(company, "bob")
+        assert await kind.use(company, "ann")
+        assert await kind.delete(company, "ann")
+
+
 @on_virtual_time
 async def test_a_group_that_an_operator_has_prepared_belongs_to_its_first_user():
     async with two_readers() as company:

@@ -123,6 +123,8 @@ SUBSCRIPTION_CHANGES = frozenset(
         Action.DELETE_SUBSCRIPTION,
     )
 )
+# Somebody may rely on an object that has no owner yet, so a reader may only use it [C1500].
+_OWNERS_ONLY = SUBSCRIPTION_CHANGES | {Action.DELETE_GROUP}
 
 
 class Permissions:
@@ -194,7 +196,7 @@ class Permissions:
             manages=manages,
             is_granted=has_acl or is_granted(rules, who, name, by_reading=not is_replica),
             may_create=is_free,
-            may_take=is_free and not is_replica and action not in SUBSCRIPTION_CHANGES,
+            may_take=is_free and not is_replica and action not in _OWNERS_ONLY,
         )
 
     def denial(self, action: Action, name: str) -> Acl | None:
