@@ -167,6 +167,10 @@ async def repair_service(
         "nothing more. Promote it, or delete it and mirror it again"
         for name in _mirrors_without_source(survey)
     ]
+    if not accept_loss:
+        findings.problems += [
+            f"the service resumes, but has lost {text}" for text in _without_notes(survey)
+        ]
     await stamps.resume_service()
     notes = notes_of(env)
     await notes.if_possible(notes.update())

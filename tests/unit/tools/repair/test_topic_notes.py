@@ -35,8 +35,9 @@ async def test_a_confirmed_change_survives_without_any_delay(metadata):
         assert all(logs[after[name].pchannel].is_own for name in ("own", "own:1"))
 
 
+@pytest.mark.parametrize("is_accepted", [False, True])
 @on_virtual_time
-async def test_an_outdated_note_yields_to_newer_metadata(monkeypatch):
+async def test_an_outdated_note_yields_and_lost_settings_are_a_problem(monkeypatch, is_accepted):
     async def nothing(*_):
         pass
 
@@ -48,7 +49,9 @@ async def test_an_outdated_note_yields_to_newer_metadata(monkeypatch):
             old = await site.snapshot()
             await native.create_channel("unnoted")
         await site.put_back(old)
-        assert "the settings of unnoted" in str((await site.repair()).unknown)
+        findings = await site.try_repair(accept_loss=is_accepted)
+        assert "the settings of unnoted" in str(findings.unknown)
+        assert ("the settings of unnoted" in str(findings.problems)) != is_accepted
         assert await owner_of(site) == "second"
 
 
