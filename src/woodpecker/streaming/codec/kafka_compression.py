@@ -34,7 +34,7 @@ _BLOCKS_MAX_COUNT = 4_096  # the size of data with more blocks is not judged by 
 try:
     import crc32c as checksums
 except ImportError:
-    checksums = None  # type: ignore[assignment]
+    checksums = None  # type: ignore[assignment]  # mypy knows only the module's type
 
 
 def is_installed() -> bool:
