@@ -210,6 +210,6 @@ async def test_a_channel_restored_under_another_name_says_why_it_finds_no_letter
                 await copy.redrive("resize")
 
         await give_up(copy, b"c")
-        assert await copy.redrive("resize") == Redrive(messages=1, skipped=0)
+        assert await copy.redrive("resize") == Redrive(messages=1, skipped=2)
         assert "given up 3 jobs" in caplog.text
         assert await copy.redrive("resize") == Redrive(messages=0, skipped=0)

@@ -195,7 +195,7 @@ def redrive(
     """Send the dead letters of a work queue back to it.
 
     The queue delivers their original messages again, and no other reader gets them twice. Letters
-    whose originals are no longer in the channel are skipped, and the exit code is then 12.
+    that are missing, or whose originals are gone, are skipped, and the exit code is then 12.
     """
     session: Session = ctx.obj
     session.writable()
@@ -206,7 +206,7 @@ def redrive(
     done = with_streaming(session, work)
     text = f"dead letters sent back to {name}: {done.messages}"
     if done.skipped:
-        text += f"; skipped, because their originals are gone: {done.skipped}"
+        text += f"; skipped, because they or their originals are gone: {done.skipped}"
     session.report({"cursor": cursor, "messages": done.messages, "skipped": done.skipped}, text)
     if done.skipped:
         raise typer.Exit(CODES["out_of_range"])

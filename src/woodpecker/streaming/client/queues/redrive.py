@@ -36,7 +36,7 @@ class Redrive:
     Attributes:
         messages: The number of dead letters that were sent back.
         skipped: The number of dead letters that could not be sent back, because the channel no
-            longer has their original messages.
+            longer has their original messages, or because a first redrive did not find them.
     """
 
     messages: int
@@ -110,7 +110,7 @@ class Redriving:
         return Redrive(messages=self._messages, skipped=self._skipped)
 
     async def _report_missing(self, holders: Sequence[SubscriptionAdmin], dead: int) -> None:
-        """Warn that the first run has found too few letters. Raises: NotFound: it found none."""
+        """Count the letters that the first run lacks as skipped. Raises: NotFound: it found none."""
         channel, found = self._sources[0].name, self._messages + self._skipped
         text = (
             f"queue {self._subscription!r} of {channel!r} has given up {counted(dead, 'job')}, but "
@@ -125,6 +125,7 @@ class Redriving:
             await together(lambda part: part.delete(cursor), holders)
             raise NotFound(text)
         _log.warning("%s", text)
+        self._skipped += dead - found
 
     async def _send_back(self, part: SubscriptionAdmin, state: CursorState, end: Position) -> None:
         if state.done >= end:
@@ -147,7 +148,7 @@ class Redriving:
         for letter in letters:
             partition = _number_in(letter, dead_letters.PARTITION)
             offset = _number_in(letter, dead_letters.OFFSET)
-            # The channel may have been created anew with fewer partitions.
+            # The channel may have been created again with fewer partitions.
             if partition is None or offset is None or partition >= len(self._sources):
                 self._skipped += 1
                 continue
