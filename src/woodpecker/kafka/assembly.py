@@ -62,7 +62,7 @@ def start_backend(
         partitions=partitions,
         transactions=LedTransactions(node, partitions),
         queues=ShareQueues(env, groups, partitions, settings),
-        readers=NativeReaders(env, topics),
+        readers=NativeReaders(env, topics, records),
         groups=groups,
         coordinator=coordinator,
         brokers=brokers,

@@ -90,9 +90,6 @@ _NO_SESSION = _dropped("A producer begins a new session in the new channel.")
 _ABORTED = _dropped("They are aborted, so no reader sees a part of one.")
 _JOIN = _dropped("They join again.")
 _FIRST_USER = _dropped("The first user who may use one becomes its owner.")
-_OTHER_SERVICE = (
-    "A key is known only to the service that it was sent to, so repeat none in another."
-)
 
 _MESSAGES = (
     Part(
@@ -211,7 +208,19 @@ _WRITERS = (
     Part(
         "Keys of broadcasts",
         {"BroadcastKey": "id", "BroadcastRecord": "id targets type state results options"},
-        (_KEPT, _told(_OTHER_SERVICE), _told(_OTHER_SERVICE), _KEPT),
+        (
+            _KEPT,
+            Cell(
+                Fate.KEPT,
+                "Another service needs `--accept-loss` for one that is unfinished or was repaired.",
+            ),
+            Cell(
+                Fate.REFUSED,
+                "The promotion refuses while the source has one. Repeat none here.",
+                is_told=True,
+            ),
+            _KEPT,
+        ),
     ),
 )
 
@@ -279,7 +288,7 @@ _INTERNAL = (
     _internal(
         "Who sent a broadcast, and when its key expires",
         {"BroadcastRecord": "key", "BroadcastExpiry": "due_s ids"},
-        _KEPT, _TARGETS, _TARGETS,
+        _KEPT, _dropped("They are stored again, under new ids."), _TARGETS,
         _dropped("Any user's repeat is recognized, and the time begins again."),
     ),
     _internal(

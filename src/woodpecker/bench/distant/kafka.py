@@ -159,7 +159,7 @@ async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
             quotas=member.node.quotas,
             transactions=LedTransactions(member.node, partitions),
             queues=ShareQueues(env, groups, partitions),
-            readers=NativeReaders(env, topics),
+            readers=NativeReaders(env, topics, records),
             admin=ClusterAdministration(member.node, topics),
         )
         await context.topics.create(TOPIC, PARTITIONS, {})

@@ -53,7 +53,11 @@ from woodpecker.kafka.wire.topics_api import (
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.modes import MODE, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
-from woodpecker.streaming.core.mirror.source import SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS
+from woodpecker.streaming.core.mirror.source import (
+    HAS_BROADCAST_KEYS,
+    SAVED_REPLICAS,
+    UNFINISHED_SUBSCRIPTIONS,
+)
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 TYPES = frozenset({TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP})
@@ -120,7 +124,7 @@ async def _native_readers(
 ) -> list[SettingResponse]:
     """Tell a mirror what its promotion would leave behind [C1400]."""
     shown = []
-    if SAVED_REPLICAS in keys or UNFINISHED_SUBSCRIPTIONS in keys:
+    if not {SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS, HAS_BROADCAST_KEYS}.isdisjoint(keys):
         check(context, Action.READ, topic)
     if SAVED_REPLICAS in keys:
         replicas = await context.readers.saved_replicas(topic)
@@ -128,6 +132,9 @@ async def _native_readers(
     if UNFINISHED_SUBSCRIPTIONS in keys:
         count = await context.readers.unfinished_subscriptions(topic)
         shown.append(read_only(UNFINISHED_SUBSCRIPTIONS, str(count), Type.INT))
+    if HAS_BROADCAST_KEYS in keys:
+        has_keys = await context.readers.has_broadcast_keys(topic)
+        shown.append(read_only(HAS_BROADCAST_KEYS, json.dumps(has_keys), Type.BOOLEAN))
     return shown
 
 

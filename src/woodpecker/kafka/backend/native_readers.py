@@ -12,7 +12,10 @@ from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.replicas.descriptions import describe_replicas
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
+from woodpecker.streaming.codec.records import BROADCASTS, broadcast
+from woodpecker.streaming.core.channels.broadcasts import is_repeatable_in
 from woodpecker.streaming.core.mirror.source import ReplicaKey
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import Channel, CursorState
 
 PARTITIONS_AT_ONCE = 64
@@ -23,9 +26,10 @@ SEARCH_S = 5.0
 class NativeReaders:
     """Asks the coordinator and the leaders. Every method can raise KafkaRefusal."""
 
-    def __init__(self, env: Environment, topics: ChannelTopics) -> None:
+    def __init__(self, env: Environment, topics: ChannelTopics, records: StreamRecords) -> None:
         self._env = replace(env, timeout_ms=min(env.timeout_ms, ANSWER_MS))
         self._topics = topics
+        self._records = records
 
     async def saved_replicas(self, topic: str) -> Sequence[ReplicaKey]:
         """Return the replicas that have snapshots. The name "" stands for unreadable records."""
@@ -55,6 +59,22 @@ class NativeReaders:
         finally:
             await lanes.close()
         return len({name for names in found for name in names})
+
+    async def has_broadcast_keys(self, topic: str) -> bool:
+        """Return False only if no caller's key is known to stand for a broadcast to the topic."""
+        names = {channel.name for channel in await self._topics.channels(topic)}
+        after = ""
+        try:
+            async with asyncio.timeout(SEARCH_S):
+                while page := await self._records.page(BROADCASTS, start_after=after):
+                    if any(is_repeatable_in(stored.record, names) for stored in page):
+                        return True
+                    after = broadcast(page[-1].record.id).path.removeprefix(BROADCASTS.prefix)
+        except TimeoutError:
+            return True
+        except WoodpeckerError as error:
+            raise refused_by(error) from error
+        return False
 
 
 async def _lags(admin: SubscriptionAdmin, state: CursorState) -> bool:

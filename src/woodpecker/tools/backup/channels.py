@@ -50,6 +50,7 @@ from woodpecker.streaming.requests.backup import (
 )
 from woodpecker.tables.iceberg.core.names import table_of
 from woodpecker.tools.backup import comparing
+from woodpecker.tools.backup.broadcast_keys import RestoredKeys
 from woodpecker.tools.backup.channel_replicas import RestoredReplicas
 from woodpecker.tools.backup.extracting import BackedUpService, copy_entry
 from woodpecker.tools.backup.new_log import SETTINGS, ArchiveWriter, new_log
@@ -129,6 +130,8 @@ class ChannelRestore:
 
     async def _restore(self, topic: VchannelRecord) -> RestoredChannel:
         homes, decided = await self._homes()
+        keys = RestoredKeys(self._records, self._backup)
+        await keys.load(self._partitions, self._losses, self._env.runtime.now_us() // 1_000_000)
         mode, count = mode_of(topic.attributes), topic.partitions
         begin = BeginRestore(name=topic.name, partitions=count, mode=mode)
         vcid = (await ask_coordinator(self._service, begin, self._what)).vcid
@@ -152,6 +155,7 @@ class ChannelRestore:
             )  # fmt: skip
             await put_first_checkpoint(self._records, log, self._env.runtime, fold, wanted.log_id)
             groups = await self._restore_groups(homes, fold, vcid, decided)
+            await keys.store()
             finish = FinishRestore(
                 name=topic.name,
                 request=self._request,

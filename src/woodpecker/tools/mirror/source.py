@@ -17,7 +17,11 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import READ_COMMITTED
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.streaming.core.groups.records import Committed
-from woodpecker.streaming.core.mirror.source import SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS
+from woodpecker.streaming.core.mirror.source import (
+    HAS_BROADCAST_KEYS,
+    SAVED_REPLICAS,
+    UNFINISHED_SUBSCRIPTIONS,
+)
 from woodpecker.tools.mirror.core.facts import ReaderFacts
 from woodpecker.tools.mirror.core.settings import CopiedSettings, copied_settings
 
@@ -125,7 +129,7 @@ class Source:
 
     async def native_readers(self, name: str) -> ReaderFacts:
         """Return a topic's replicas and subscriptions. Kafka ignores keys that it does not know."""
-        keys = [SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS]
+        keys = [SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS, HAS_BROADCAST_KEYS]
         asked = topics_api.AskedResource(
             resource_type=TOPIC, resource_name=name, configuration_keys=keys
         )
@@ -136,6 +140,7 @@ class Source:
         return ReaderFacts(
             saved_there=[(replica, partition) for replica, partition in replicas],
             unfinished=int(values.get(UNFINISHED_SUBSCRIPTIONS) or 0),
+            has_broadcast_keys=values.get(HAS_BROADCAST_KEYS) == "true",
         )
 
     # --- partitions that have one leader ---

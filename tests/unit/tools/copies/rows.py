@@ -165,6 +165,8 @@ _IN_EVERY_COPY = {
 _IN_ANOTHER_LOG = {
     "Fold.policies": _policy,
     "Fold.share_groups": _share_group,
+    "BroadcastKey.id": lambda *_: True,
+    "BroadcastRecord.id": lambda *_: True,
     "ReplicaRecord.id": lambda *_: True,
     "SnapshotHead.replica_id": lambda *_: True,
     "SnapshotHead.folder": lambda folder, _: (folder.log, folder.store),

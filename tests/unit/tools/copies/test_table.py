@@ -118,7 +118,13 @@ async def promoted(store):
                 pair = Pair({"localhost": service}, target)
                 await pair.copy()
                 await pair.promote(
-                    allowed=["group-active:members", "snapshots:rows", "subscriptions:a"]
+                    allowed=[
+                        "group-active:members",
+                        "snapshots:rows",
+                        "subscriptions:a",
+                        "broadcasts:rows",
+                        "broadcasts:b",
+                    ]
                 )
         yield await rows.values_in(store), copy
 
@@ -179,9 +185,8 @@ async def test_a_copy_keeps_what_the_table_says(way):
             channel = await service.native.open_channel("b")
             payloads = [bytes(one.payload) async for one in channel.consume(end="tail")]
             assert payloads == [b"news", b"0", b"2", b"0", b"2"]
-            if column in (Copy.RESTORE, Copy.REPAIR):
-                await everything.pay(service.native)
             if column is not Copy.PROMOTION:
+                await everything.pay(service.native)
                 assert await state_of(service) == "aabbccddefghipayment"
 
 
@@ -235,6 +240,15 @@ async def a_subscription(pair):
         await pair.promote()
 
 
+async def a_barrier(pair):
+    await pair.source.native.broadcast(["a"], b"payment", key="payment", barrier=True)
+    await pair.source.native.broadcast(["b"], b"without a key")
+    await pair.copy()
+    with pytest.raises(wp.Conflict, match="a: the source remembers keys of broadcasts"):
+        await pair.promote()
+    await pair.promote(allowed=["broadcasts:a"])
+
+
 async def added_partitions(pair):
     await pair.source.native.alter_channel("a", partitions=2)
     await pair.copy()
@@ -255,6 +269,7 @@ REFUSALS = {
     "Share groups": a_share_group,
     "Open transactions": an_open_transaction,
     "Replicas, with their snapshots and holds": a_replica,
+    "Keys of broadcasts": a_barrier,
 }
 
 

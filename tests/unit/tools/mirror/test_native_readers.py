@@ -124,7 +124,9 @@ async def test_the_source_looks_at_its_readers_only_for_a_client_that_asks_by_na
         assert await described([*wanted]) == wanted
 
 
-@pytest.mark.parametrize("key", ["saved.replicas", "unfinished.subscriptions"])
+@pytest.mark.parametrize(
+    "key", ["saved.replicas", "unfinished.subscriptions", "has.broadcast.keys"]
+)
 @on_virtual_time
 async def test_only_a_user_who_may_read_a_topic_learns_of_its_readers(key):
     async with two_users() as (service, connect, _):

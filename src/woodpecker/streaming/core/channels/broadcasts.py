@@ -19,7 +19,7 @@ A broadcast is a sequence of idempotent steps, so a new coordinator can finish i
   that starts with the results of the other targets, and takes the key over.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Protocol
 
@@ -248,6 +248,13 @@ def remembered_s(record: BroadcastRecord) -> int:
     """Return for how long the records of a broadcast stay from now on, or 0 if they do not expire."""
     is_done = record.state is BroadcastState.DONE
     return record.options.remember_s if is_done and record.options is not None else 0
+
+
+def is_repeatable_in(record: BroadcastRecord, partitions: Container[str]) -> bool:
+    """Return whether a broadcast to any of these partitions has a key that a caller can repeat."""
+    # A record without options does not say whether its key was generated.
+    has_key = record.options is None or bool(record.options.shown_key)
+    return has_key and any(name in partitions for name, _ in record.targets)
 
 
 def with_expiry(new: BroadcastExpiry, before: BroadcastExpiry | None) -> BroadcastExpiry:

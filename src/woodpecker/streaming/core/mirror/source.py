@@ -35,6 +35,8 @@ WITHOUT_CUTS = ("woodpecker.cuts", "not copied")
 # a topic may not see the names of all its subscriptions.
 SAVED_REPLICAS = "woodpecker.saved.replicas"
 UNFINISHED_SUBSCRIPTIONS = "woodpecker.unfinished.subscriptions"
+# This one says whether a repeat of a broadcast would be recognized in the source, but not in a copy.
+HAS_BROADCAST_KEYS = "woodpecker.has.broadcast.keys"
 
 ReplicaKey = tuple[str, int | None]
 """The name of a replica, and the one partition that it follows, or None if it follows all."""

@@ -14,7 +14,7 @@ FINAL = (STOPPED, MISSING, BEHIND, NO_ACLS, UNAVAILABLE, *NO_WAY_BACK)
 # These name a topic.
 RETENTION, OLD_MESSAGES, COMPACTION = "retention", "old-messages", "compaction"
 GAPS, SLOW_COPY, TRIMMED = "gaps", "slow-copy", "trimmed"
-SNAPSHOTS, SUBSCRIPTIONS = "snapshots", "subscriptions"
+SNAPSHOTS, SUBSCRIPTIONS, BROADCASTS = "snapshots", "subscriptions", "broadcasts"
 # These name a group.
 ACTIVE, PENDING, DIVERGED = "group-active", "group-pending", "group-diverged"
 UNCOPIED, DELETED, BEYOND_END = "group-uncopied", "group-deleted", "group-beyond-end"
@@ -22,7 +22,7 @@ UNKNOWN, SHARE_GROUP = "group-unknown", "share-group"
 OF_ACLS = ("no-user", "missing-acl", "denied-here", "unusable", "frozen")
 
 OF_PROMOTION = (
-    *(RETENTION, OLD_MESSAGES, COMPACTION, TRIMMED, SNAPSHOTS, SUBSCRIPTIONS),
+    *(RETENTION, OLD_MESSAGES, COMPACTION, TRIMMED, SNAPSHOTS, SUBSCRIPTIONS, BROADCASTS),
     *(ACTIVE, PENDING, DIVERGED, UNCOPIED, DELETED, BEYOND_END, UNKNOWN, SHARE_GROUP),
     *OF_ACLS,
 )

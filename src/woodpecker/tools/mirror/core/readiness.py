@@ -226,6 +226,13 @@ def _left_behind(topic: TopicFacts) -> Iterator[tuple[str, str, str]]:
             "it, or move the channel with a backup"
         )
         yield kinds.SUBSCRIPTIONS, problem, remedy
+    if readers.has_broadcast_keys:
+        problem = (
+            f"{name}: the source remembers keys of broadcasts, which are not copied, so a repeat "
+            "would be applied twice here"
+        )
+        remedy = "make sure that no program repeats one, or move the channel with a backup"
+        yield kinds.BROADCASTS, problem, remedy
 
 
 def _copier_hint(topic: TopicFacts, now_ms: int) -> str:
