@@ -13,6 +13,7 @@ from tests.tiers import in_ci
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
+from woodpecker.cli.common.exits import CODES
 from woodpecker.log.read.written import written_batches
 from woodpecker.streaming import Standalone
 from woodpecker.streaming.core.batch_meta import Grow, JudgedData
@@ -139,6 +140,8 @@ def test_a_repair_finds_everything_in_its_objects(unpacked, metadata):
     if metadata == "outdated":
         (unpacked / "outdated.sqlite").rename(unpacked / "store/metadata.sqlite")
     cli = Cli(str(unpacked / "store"))
+    # These releases wrote no notes of their topics.
+    assert "has lost the settings of" in cli.fails(CODES["corrupt"], "repair", "--yes")
     done = cli("repair", "--yes")
     assert done.exit_code == 0, done.output
     assert users_of(cli) == (["stays"] if metadata == "outdated" else [])
