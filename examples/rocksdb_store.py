@@ -10,6 +10,7 @@ Each run is a query node with a folder of its own. It writes its arguments, of w
 value deletes its key, saves a snapshot, and prints all rows. docs/guides/database.md explains it.
 """
 
+import os
 import shutil
 import sys
 from pathlib import Path
@@ -63,6 +64,12 @@ class Rows:
         shutil.rmtree(old, ignore_errors=True)
         self.path.rename(old)
         (folder / "db").rename(self.path)
+        # The files arrive synced. Their new name must be durable before the old files go.
+        parent = os.open(self.path.parent, os.O_RDONLY)
+        try:
+            os.fsync(parent)
+        finally:
+            os.close(parent)
         shutil.rmtree(old)
         self.restores += 1
         self._open()

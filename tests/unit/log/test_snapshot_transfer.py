@@ -539,3 +539,34 @@ async def test_a_load_ends_although_its_download_hangs(real_place, ending):
     with pytest.raises(ValueError if ending == "raises" else asyncio.CancelledError):
         await loading
     assert ended == [True] and not real_place.fetched.has_failed
+
+
+@pytest.mark.parametrize("room", ["temporary", "links", "copies"])
+@on_virtual_time
+async def test_files_and_folders_are_synced_before_restore_gets_them(room, tmp_path, monkeypatch):
+    def checkpoint(path):
+        (path / "db/empty").mkdir(parents=True)
+        (path / "db/table").write_bytes(noise(3 * OBJECT))
+        (path / "db/lock").touch()
+
+    def refuse_link(*_):
+        raise PermissionError
+
+    def state_of(found):
+        return found.st_ino, found.st_size
+
+    def restore(path):
+        return [x for x in (path, *path.rglob("*")) if state_of(x.stat()) not in synced]
+
+    synced = set()
+    for name in ("fsync", "fdatasync"):
+        monkeypatch.setattr(os, name, lambda fd: synced.add(state_of(os.fstat(fd))))
+    if room == "copies":
+        monkeypatch.setattr(Path, "hardlink_to", refuse_link)
+    place = await new_place()
+    contents = await place.save(Transfer(place._env.runtime), checkpoint, form="files")
+    node = await place.node(None if room == "temporary" else tmp_path / "node")
+    try:
+        assert await place.load(contents, node, use=restore) == []
+    finally:
+        await node.close()

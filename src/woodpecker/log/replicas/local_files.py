@@ -10,6 +10,8 @@ from pathlib import Path
 from tempfile import SpooledTemporaryFile
 from typing import IO, NamedTuple, Protocol
 
+from woodpecker.base.host.directories import sync_directory
+from woodpecker.base.host.syncs import sync_file
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.replicas.window import off_loop
 from woodpecker.log.rules.snapshot_parts import MOST_FILES, Index, IndexedFile
@@ -115,6 +117,17 @@ class Tree:
     def stamps(self) -> list[Stamp | None]:
         """Return the present stamps of all files."""
         return [self.stamp(file) for file in range(len(self.files))]
+
+    def sync(self, file: int) -> None:
+        """Make a file's contents durable."""
+        # Windows syncs only a file that is open for writing.
+        with self.path_of(file).open("r+b", 0) as opened:
+            sync_file(opened.fileno())
+
+    def sync_folders(self) -> None:
+        """Make the names of all files and subfolders durable."""
+        for folder in (b"", *self.folders):
+            sync_directory(self.path / os.fsdecode(folder))
 
     def make_folders(self) -> None:
         """Create the folder and its subfolders."""

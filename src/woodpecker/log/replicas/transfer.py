@@ -18,6 +18,7 @@ from typing import IO, Any, Literal
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scope import Scope
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest
 from woodpecker.log.replicas.downloading import ArrivingFile, Download
 from woodpecker.log.replicas.folder import (
@@ -52,6 +53,7 @@ __all__ = ["Draft", "Fetched", "Transfer", "verify"]
 TICK_MS, LONGEST_TICK_MS = 2.0, 2_500.0  # FAT counts times in steps of two seconds
 READ_BUFFER_BYTES = 256 << 10
 UNFIT_BASES = 16
+SYNCS_AT_ONCE = 8  # a file system commits concurrent syncs together
 
 Target = IO[bytes] | Path
 
@@ -309,6 +311,9 @@ class Fetched:
                 download, run = await self._into_file(stack, streams=streams)
             if not streams:
                 await run()
+                if isinstance(self._target, Path):
+                    index = download.index
+                    await _sync(Tree(self._target, index.folders, index.files))
                 return
 
         async def run_alone() -> None:
@@ -372,6 +377,16 @@ class Fetched:
         except Corrupt:
             self._transfer.unfit_bases.append(self._stored.contents.root)
             raise
+
+
+async def _sync(tree: Tree) -> None:
+    """Make the files of ``restore`` durable, as an engine assumes of the files that it finds."""
+
+    async def sync(file: int) -> None:
+        await off_loop(partial(tree.sync, file))
+
+    await in_pool(sync, range(len(tree.files)), SYNCS_AT_ONCE)
+    await off_loop(tree.sync_folders)
 
 
 @contextmanager
