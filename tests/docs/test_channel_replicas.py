@@ -12,7 +12,7 @@ import woodpecker as wp
 pytestmark = pytest.mark.integration
 
 PAGE = "docs/reference/channel-replicas.md"
-PROGRAM, _ = pages.blocks(PAGE, "python")
+PROGRAM, *_ = pages.blocks(PAGE, "python")
 
 
 def test_the_program_and_the_command(shell):

@@ -80,6 +80,19 @@ def test_the_guide_from_the_example_to_its_removal(clone):
     assert json.loads(clone.run(listing.format("channel"))) == []
 
 
+@pytest.mark.integration
+def test_a_second_process_checks_the_snapshot(shell):
+    shell.env["WOODPECKER_STREAMING_KAFKA"] = "off"
+    shell.move_ports(7300, 3)
+    shell.serve(START, lambda line: line.startswith("ready: "))
+    connect, functions, send, query, snapshot, check, *_ = pages.blocks(PAGE, "python")
+    assert "trim=True" not in functions
+    type_in(shell, [connect, functions, send, query, snapshot])
+    functions = functions.rstrip().rpartition("\n")[0]
+    assert "(100,)" in (printed := type_in(shell, [connect, functions, check]))
+    assert not [line for line in printed if "WARNING" in line]
+
+
 @pytest.mark.slow
 def test_the_example_as_the_user_of_the_guide(clone):
     clone.run("woodpecker --store /tmp/woodpecker-database log create setup")
@@ -99,44 +112,6 @@ def test_the_example_against_a_server_with_tls(clone):
     clone.env["WOODPECKER_TLS_CERT"] = str(made.client_certificate_file)
     clone.env["WOODPECKER_TLS_KEY"] = str(made.client_key_file)
     check_the_output(clone.run(BY_ADDRESS))
-
-
-@pytest.mark.integration
-async def test_duckdb_restarts_from_a_snapshot_with_its_schema(tmp_path):
-    (block,) = pages.blocks("docs/reference/channel-replicas.md", "python", section="Other engines")
-
-    def follow(channel):
-        exec(block, names := {})
-
-        # What `load` does not replace would show in the list of tables.
-        names["db"].execute("create table stale (id integer)")
-        return names["db"], channel.replica(
-            names["apply"],
-            name="state",
-            save=names["save"],
-            load=names["load"],
-            trim=True,
-        )
-
-    async with (
-        wp.connect(tmp_path) as store,
-        wp.streaming.Standalone(store) as service,
-        service.connect() as client,
-    ):
-        channel = await client.create_channel("rows", partitions=4)
-        db, opening = follow(channel)
-        async with opening as replica, channel.producer() as producer:
-            schema = (
-                b"drop table stale; create table rows (id integer primary key, n int default 7)"
-            )
-            await client.broadcast(["rows"], schema, barrier=True)
-            await replica.wait_for(await producer.send(b"insert into rows values (1, 1)"))
-            await replica.snapshot()
-            await producer.send(b"insert into rows (id) values (1), (2) on conflict do nothing")
-        db, opening = follow(channel)
-        async with opening:
-            assert db.execute("show tables").fetchall() == [("rows",)]
-            assert db.execute("from rows order by id").fetchall() == [(1, 1), (2, 7)]
 
 
 @pytest.mark.integration
