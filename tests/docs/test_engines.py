@@ -60,7 +60,7 @@ class Node:
     @asynccontextmanager
     async def following(self, channel):
         names = self.names
-        functions = {"save": lambda file: names["save"](file), "load": names["load"]}
+        functions = {"save": names["save"], "load": names["load"]}
         try:
             async with (
                 channel.replica(
@@ -158,32 +158,32 @@ async def test_an_empty_database_is_saved_and_loaded(channel, block):
 
 async def size_of_snapshot(channel):
     (replica,) = await channel.replicas()
-    return max(snapshot.size_bytes for snapshot in replica.snapshots)
+    return max(snapshot.size for snapshot in replica.snapshots)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    ("block", "schema", "row"),
+    ("block", "schema", "rows", "last"),
     [
-        (SQLITE, "data blob", "zeroblob(16 << 20)"),
-        (DUCKDB, "data text using compression uncompressed", "repeat('0123456789abcdef', 1 << 20)"),
+        (SQLITE, "data blob", "zeroblob(64 << 20)", "zeroblob(64 << 20)"),
+        (DUCKDB, "data bigint using compression uncompressed", "* from range(1 << 23)", 2**23 - 1),
     ],
     ids=["sqlite", "duckdb"],
 )
-async def test_a_database_grows_beyond_a_gib(channel, block, schema, row):
-    insert = f"insert into items values ({row})"
+async def test_a_database_grows_beyond_a_gib(channel, block, schema, rows, last):
+    insert = f"insert into items select {rows}"  # 64 MiB
     async with Node(block).following(channel) as node:
         await node.run(f"create table items ({schema})")
         await node.replica.snapshot()
     async with Node(block).following(channel) as node:
-        await node.run(*[insert] * 65)
+        await node.run(*[insert] * 17)
         await node.replica.snapshot()
     assert await size_of_snapshot(channel) > GIB
     assert await is_trimmed(channel)
     async with Node(block).following(channel) as node:
         await node.run(insert)
-        assert node.query(f"select count(*) from items where data = {row}") == [(66,)]
+        assert node.query(f"select count(*) from items where data = {last}") == [(18,)]
 
 
 @pytest.mark.slow
