@@ -1,6 +1,6 @@
 """The entry type, which users append and readers return."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, Self
 
 from woodpecker.errors import InvalidRequest
@@ -11,6 +11,8 @@ Text = bytes | str
 HeaderInput = Mapping[str, Text] | Mapping[bytes, Text] | Iterable[tuple[Text, Text]]
 
 NO_TIME = -1
+MAX_HEADERS_BYTES = 64 << 20  # in one append
+HEADER_OVERHEAD_BYTES = 8
 _BYTES_LIKE = (bytes, bytearray, memoryview)  # a union would be built anew for each check
 
 
@@ -79,13 +81,25 @@ def as_headers(headers: HeaderInput | None) -> Headers:
         # A dict is recognized much sooner than a Mapping.
         if isinstance(headers, (dict, Mapping)):
             pairs = headers.items()
-        else:
+        elif isinstance(headers, (list, tuple)):
             pairs = map(_checked_pair, headers)
+        else:
+            pairs = _within_limit(headers)
         return tuple([(_as_bytes(name), _as_bytes(value)) for name, value in pairs])
     except (TypeError, ValueError) as error:
         raise InvalidRequest(
             f"headers must be a mapping or pairs of bytes or str: {error}"
         ) from None
+
+
+def _within_limit(pairs: Iterable[tuple[Text, Text]]) -> Iterator[tuple[bytes, bytes]]:
+    size = 0
+    for pair in pairs:
+        name, value = map(_as_bytes, _checked_pair(pair))
+        size += len(name) + len(value) + HEADER_OVERHEAD_BYTES
+        if size > MAX_HEADERS_BYTES:
+            raise InvalidRequest("one append has at most 64 MiB of headers; use the payload")
+        yield name, value
 
 
 def _checked_pair(pair: tuple[Text, Text]) -> tuple[Text, Text]:

@@ -4,14 +4,14 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import accumulate, takewhile
+from itertools import accumulate, islice, takewhile
 from typing import cast
 
 from msgspec import field, structs
 
 from woodpecker.base.runtime.senders import Submissions
 from woodpecker.errors import InvalidRequest, Overloaded
-from woodpecker.log.entry import NO_TIME, Entry
+from woodpecker.log.entry import HEADER_OVERHEAD_BYTES, MAX_HEADERS_BYTES, NO_TIME, Entry
 from woodpecker.log.formats.columns import Headers
 from woodpecker.log.rules.batcher import BatchMark, Draft, EncodedHeaders, EntryHeaders
 from woodpecker.log.rules.ids import MAX_BATCH_BYTES, MAX_PAYLOAD_BYTES
@@ -21,7 +21,6 @@ from woodpecker.log.rules.timestamps import stamp
 # The approximate memory cost of a queued entry, in addition to its payload.
 ENTRY_OVERHEAD_BYTES = 64
 MAX_BATCH_ENTRIES = 1 << 20
-MAX_HEADERS_BYTES = 64 << 20
 
 Result = int | range
 
@@ -466,7 +465,7 @@ def cost_of(payload_bytes: int, count: int, headers: Sequence[EntryHeaders] | No
             header_bytes += len(own.lengths) + len(own.content)
         else:
             for name, value in own:
-                header_bytes += len(name) + len(value) + 8
+                header_bytes += len(name) + len(value) + HEADER_OVERHEAD_BYTES
     if header_bytes > MAX_HEADERS_BYTES:
         raise InvalidRequest(
             f"headers of {header_bytes} bytes in one append: at most 64 MiB; use the payload"
@@ -496,17 +495,41 @@ def as_payload(value: object) -> bytes:
     return value
 
 
+def _taken(entries: Iterable[object]) -> list[bytes | Entry]:
+    """Take entries only until they exceed a limit of one batch. Raises: InvalidRequest."""
+    found, size, header_bytes = list[bytes | Entry](), 0, 0
+    for given in islice(entries, MAX_BATCH_ENTRIES + 1):
+        if isinstance(given, Entry):
+            size += len(given.payload)
+            for name, value in given.headers:
+                header_bytes += len(name) + len(value) + HEADER_OVERHEAD_BYTES
+            found.append(given)
+        else:
+            # It is copied before the next is taken, because a generator may reuse its buffer.
+            found.append(payload := as_payload(given))
+            size += len(payload)
+        if size > MAX_BATCH_BYTES or header_bytes > MAX_HEADERS_BYTES:
+            break
+    else:
+        if len(found) <= MAX_BATCH_ENTRIES:
+            return found
+    raise InvalidRequest(
+        f"the first {len(found)} entries are too much for a batch, which has at most "
+        f"{MAX_BATCH_ENTRIES} entries, 128 MiB of payloads and 64 MiB of headers; split it"
+    )
+
+
 def columns_of(
     entries: Iterable[bytes | bytearray | memoryview | Entry],
 ) -> tuple[list[bytes], int, list[Headers] | None, list[int | None] | None]:
     """Split entries into payloads, total size, headers and timestamps.
 
-    For plain bytes, no Python code runs per entry.
+    For a list of plain bytes, no Python code runs per entry.
     """
     if isinstance(entries, bytes | bytearray | memoryview | str | Entry):
         raise InvalidRequest("append_many takes a list of payloads, not one payload")
     if not isinstance(entries, list | tuple):
-        entries = list(entries)
+        entries = _taken(entries)
     kinds = set(map(type, entries))
     if kinds <= {bytes}:
         size = sum(map(len, entries))

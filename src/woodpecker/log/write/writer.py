@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from woodpecker.base.runtime.forks import refuse_after_fork
@@ -260,12 +261,13 @@ class LogWriter(WriterControl):
                 payloads. A ``range`` of timestamps is the fastest form.
         """
         payloads, size, own_headers, own_stamps = columns_of(entries)
-        pairs = own_headers if headers is None else list(headers)
+        pairs = own_headers if headers is None else list(islice(headers, len(payloads) + 1))
         stamps = own_stamps if timestamps_us is None else timestamps_us
         for given in (pairs, stamps):
             if given is not None and len(given) != len(payloads):
                 raise InvalidRequest(
-                    f"{len(given)} headers or timestamps for {counted(len(payloads), 'entry')}: one for each"
+                    f"too {'few' if len(given) < len(payloads) else 'many'} headers or timestamps "
+                    f"for {counted(len(payloads), 'entry')}: give one for each"
                 )
         mark = self._mark(len(payloads), None, None, None, column)
         cost = cost_of(size, len(payloads), pairs)

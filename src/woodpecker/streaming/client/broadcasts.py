@@ -1,6 +1,7 @@
 """Sends broadcasts, and asks whether one has finished."""
 
 from collections.abc import Iterable
+from itertools import islice
 
 from woodpecker.errors import InvalidRequest, OutcomeUnknown
 from woodpecker.streaming.client.connection.calls import ask_coordinator
@@ -35,11 +36,15 @@ async def send_broadcast(
     _check(key, barrier, remember_s)
     if problem := problem_of(properties):
         raise InvalidRequest(problem)
+    most = env.settings.broadcast_targets
+    targets = (names,) if isinstance(names, str) else tuple(islice(names, most + 1))
+    if len(targets) > most:
+        raise InvalidRequest(f"a broadcast has 1 to {most} targets, each named once")
     # A generated key must outlast all retries of this call.
     needed_s = min(max(GENERATED_KEY_S, 2 * env.timeout_ms // 1000), REMEMBER_MAX_S)
     request = Broadcast(
         key=env.runtime.token() if key is None else key,
-        targets=(names,) if isinstance(names, str) else tuple(names),
+        targets=targets,
         payload=payload,
         type=type,
         resources=tuple(resources),

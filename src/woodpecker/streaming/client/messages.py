@@ -394,14 +394,47 @@ def as_item(item: Payload | Message) -> Message | bytes:
     return item if isinstance(item, Message | bytes) else Message(item)
 
 
-def as_items(items: Iterable[Payload | Message]) -> list[Item]:
-    """The same of many; no Python code runs for each where all are bytes. Raises: InvalidRequest."""
-    if type(items) is not list and isinstance(items, Mapping):
+def as_items(items: Iterable[Payload | Message], settings: StreamSettings) -> list[Item]:
+    """The same of one batch; no Python code runs for each in a list of bytes.
+
+    Raises: InvalidRequest, also as soon as an iterator has passed the limits of a batch.
+    """
+    if not isinstance(items, (list, tuple)):
+        return _taken(items, settings)
+    if len(items) > settings.batch_max_messages:
+        raise oversized_batch(f"{len(items)} messages", settings.batch_max_messages)
+    found: list[Any] = list(items)
+    return found if PLAIN.issuperset(map(type, found)) else list(map(as_item, found))
+
+
+def _taken(items: Iterable[Payload | Message], settings: StreamSettings) -> list[Item]:
+    if isinstance(items, Mapping):
         raise InvalidRequest(
             "give a list of messages, not a mapping, which would send only its keys"
         )
-    found: list[Any] = list(items)
-    return found if PLAIN.issuperset(map(type, found)) else list(map(as_item, found))
+    found, size_bytes = list[Item](), 0
+    # A buffer is copied before the next is taken, because a generator may reuse it.
+    for given in islice(items, settings.batch_max_messages + 1):
+        if isinstance(given, bytes):
+            size_bytes += len(given)
+            found.append(given)
+        else:
+            message = given if isinstance(given, Message) else Message(given)
+            size_bytes += message.size_bytes - MESSAGE_OVERHEAD_BYTES
+            found.append(message)
+        if size_bytes > settings.batch_max_bytes:
+            raise oversized_batch(f"at least {size_bytes} bytes", settings.batch_max_bytes)
+    if len(found) > settings.batch_max_messages:
+        raise oversized_batch(f"at least {len(found)} messages", settings.batch_max_messages)
+    return found
+
+
+def oversized_batch(amount: str, limit: int) -> InvalidRequest:
+    """Return the error for a batch that exceeds a limit."""
+    return InvalidRequest(
+        f"a batch of {amount} is larger than {limit}: "
+        "send it in parts, in a transaction if they belong together"
+    )
 
 
 def as_message(item: Payload | Item) -> Message:

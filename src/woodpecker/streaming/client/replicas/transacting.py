@@ -12,15 +12,16 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from functools import partial
 from reprlib import repr as brief
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, cast
 from weakref import WeakValueDictionary
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown
 from woodpecker.log.replicas.replica_base import StateFunctions
 from woodpecker.streaming.client.layout import origin_of
-from woodpecker.streaming.client.messages import Message, Payload, as_bytes, as_item
+from woodpecker.streaming.client.messages import Message, Payload, as_bytes, as_item, as_items
 from woodpecker.streaming.client.replicas.progress import ReplicaProgress
 from woodpecker.streaming.client.write.conditions import Reads, UrgentBookmark
 from woodpecker.streaming.client.write.partitioned import PartitionedProducer
@@ -29,6 +30,7 @@ from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.condition_columns import MOST_KEYS
 from woodpecker.streaming.core.write.reservations import MOST_MS
+from woodpecker.streaming.settings import StreamSettings
 
 Writes = Payload | Message | Iterable[Payload | Message] | None
 Decide = Callable[[], Writes | Awaitable[Writes]]
@@ -55,7 +57,7 @@ class State(NamedTuple):
     catch_up: Callable[[], Awaitable[None]]
 
 
-def messages_in(result: object) -> list[Message | bytes]:
+def messages_in(result: object, settings: StreamSettings) -> list[Message | bytes]:
     """Return what a function wants to write. Raises: InvalidRequest: it returned something else."""
     if result is None:
         return []
@@ -66,7 +68,7 @@ def messages_in(result: object) -> list[Message | bytes]:
             f"the function of transact returned {brief(result)}: return a Message, a list of "
             "them, or None to write nothing"
         )
-    return list(map(as_item, result))
+    return cast("list[Message | bytes]", as_items(result, settings))
 
 
 def delay_ms(conflicts: int, write_ms: float, chance: float) -> float:
@@ -207,6 +209,8 @@ class Transactor:
     async def _decide(self, call: _Call) -> tuple[str, list[Message | bytes]]:
         """Return a bookmark and what the function wants to write there, or raise its error."""
         state, progress = self._state, self._state.progress
+        settings = call.producer._env.settings  # noqa: SLF001  a class of this package
+        run = partial(_run, settings)
         while True:
             messages: list[Message | bytes] = []
             error: Exception | None = None
@@ -214,7 +218,8 @@ class Transactor:
             async with state.at_rest():
                 version = progress.reader, progress.count
                 try:
-                    messages = messages_in(await state.functions.use_file(_run, call.function))
+                    result = await state.functions.use_file(run, call.function)
+                    messages = messages_in(result, settings)
                 except Exception as raised:  # noqa: BLE001  raised below, once it is proven
                     error = raised
                 if messages:
@@ -247,10 +252,10 @@ class Transactor:
         call.is_fresh = True
 
 
-def _run(function: Decide) -> object:
+def _run(settings: StreamSettings, function: Decide) -> object:
     result = function()
     # A generator reads the state only when it is iterated.
-    return list(result) if isinstance(result, Iterator) else result
+    return as_items(result, settings) if isinstance(result, Iterator) else result
 
 
 def _reads_of(keys: Reads) -> _Reads:

@@ -211,7 +211,7 @@ class PartitionedProducer(Producer):
             return await super().send_many(
                 messages, ephemeral=ephemeral, unchanged_since=unchanged_since, reads=reads
             )
-        batch, part = as_items(messages), self._parts[0]
+        batch, part = as_items(messages, self._env.settings), self._parts[0]
         keys = {None if isinstance(item, bytes) else item.key for item in batch}
         if len(keys) > 1 or None in keys:
             self._need_one("a batch with no common key")

@@ -32,6 +32,7 @@ from woodpecker.streaming.client.messages import (
     as_message,
     checked_size,
     item_of,
+    oversized_batch,
     size_of,
 )
 from woodpecker.streaming.client.write.byte_semaphore import Readiness
@@ -274,7 +275,7 @@ class Producer:
         Conditions, errors and cancellation work as in ``send``. With ``unchanged_since``, the batch
         may have several keys of one partition, and 10,000 messages and reads together.
         """
-        batch = as_items(messages)
+        batch = as_items(messages, self._env.settings)
         if unchanged_since is not ... or reads != ():
             written: list[Position] = await self._send_if(
                 batch, len(batch), unchanged_since, reads, ephemeral=ephemeral
@@ -421,18 +422,12 @@ class Producer:
         """Internal: return the size of a batch, or raise InvalidRequest if it exceeds a limit."""
         settings = self._env.settings
         if len(messages) > settings.batch_max_messages:
-            raise InvalidRequest(
-                f"a batch of {len(messages)} messages is larger than {settings.batch_max_messages}: "
-                "send it in parts, in a transaction if they belong together"
-            )
+            raise oversized_batch(f"{len(messages)} messages", settings.batch_max_messages)
         size_bytes = checked_size(messages, settings)
         # The overhead of each message counts in the queue, but not against the limit.
         own_bytes = size_bytes - MESSAGE_OVERHEAD_BYTES * len(messages)
         if own_bytes > settings.batch_max_bytes:
-            raise InvalidRequest(
-                f"a batch of {own_bytes} bytes is larger than {settings.batch_max_bytes}: "
-                "send it in parts, in a transaction if they belong together"
-            )
+            raise oversized_batch(f"{own_bytes} bytes", settings.batch_max_bytes)
         return size_bytes
 
     def check_atomic(self, messages: list[Item]) -> None:
@@ -577,7 +572,7 @@ class Transaction:
 
     async def send_many(self, messages: Iterable[Payload | Message]) -> None:
         """Add several messages, and wait until they are stored. It works like ``send``."""
-        await self._send(as_items(messages))
+        await self._send(as_items(messages, self._producer._env.settings))  # noqa: SLF001  a class of this module
 
     async def _send(self, messages: list[Item]) -> None:
         if not messages:
