@@ -28,7 +28,9 @@ class Consumption[T](Walk[T]):
     One thread at a time may iterate, and any other may call ``catch_up``.
     """
 
-    def catch_up(self, point: Position | None = None, *, timeout_s: float | None = None) -> None:
+    def catch_up(
+        self, point: Position | str | None = None, *, timeout_s: float | None = None
+    ) -> None:
         """Wait until the loop over this reader has handled every message before a read point."""
         assert isinstance(self._inner, deliveries.Consumption | deliveries.BatchConsumption)
         self._portal.call(self._inner.catch_up(point, timeout_s=timeout_s))
@@ -92,7 +94,7 @@ class Subscription(Shown, Handle, Taking[Message]):
 
         return self._portal.call(look())
 
-    def ack(self, message: Message | Position) -> None:
+    def ack(self, message: Message | Position | str) -> None:
         """Acknowledge one message. See ``woodpecker.streaming.Subscription.ack``."""
         part = self._inner._part_of(message)
         if key := part.plain_key(message):
@@ -100,7 +102,7 @@ class Subscription(Shown, Handle, Taking[Message]):
         else:
             self._portal.call(self._inner.ack(message))
 
-    def ack_through(self, message: Message | Position) -> None:
+    def ack_through(self, message: Message | Position | str) -> None:
         """Acknowledge a message and all earlier ones in its partition. It works like ``ack``."""
         part = self._inner._part_of(message)
         if key := part.plain_key(message):

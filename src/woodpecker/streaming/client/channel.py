@@ -267,8 +267,8 @@ class Channel(ChannelAdmin):
         between the messages of a transaction or a ``send_many``, so no other task runs there.
 
         Args:
-            start: ``"earliest"``, ``"latest"``, a seq or a ``Position``. Pass a message's position
-                to start with that message, or ``position.after()`` to start after it. A ``Tick``,
+            start: ``"earliest"``, ``"latest"``, a seq, or a ``Position`` or its ``to_string()``.
+                A message's position starts with it, and ``position.after()`` after it. A ``Tick``,
                 or a datetime with a time zone, selects the first message at or after that time.
                 A timedelta, or a duration such as ``"1h"``, means that long ago. If messages from
                 a ``Tick`` on may have been removed, it raises ``OutOfRange``. For several
@@ -663,7 +663,8 @@ class Channel(ChannelAdmin):
         """Return how far you must read to see every message that the server has acknowledged.
 
         It covers all messages, from any producer, that were acknowledged before this call. Pass it
-        to ``consume`` as ``end``, or to ``catch_up`` of a running reader.
+        to ``consume`` as ``end``, or to ``catch_up`` of a running reader. Its ``tick`` follows the
+        log's clock even while the channel is idle, so it is not the time of the last message.
 
         Args:
             stable: If a Kafka transaction is open, return the position at which consumers pause

@@ -25,6 +25,11 @@ def text_of(numbers: Sequence[int]) -> str:
     return PREFIX + urlsafe_b64encode(data).decode().rstrip("=")
 
 
+def is_meant(text: str) -> bool:
+    """Return whether a string begins like that of a position, even if it is damaged."""
+    return text.lstrip("\ufeff").lstrip().startswith(PREFIX)
+
+
 def numbers_in(text: object) -> list[int] | None:
     """Return the numbers of a string, or None unless ``text_of`` has made exactly this one."""
     if not isinstance(text, str) or len(text) > MAX_CHARS:

@@ -173,7 +173,8 @@ class Boundary(Position):
     Read points, the positions of readers, subscriptions and replicas, and the results of
     ``Position.after`` and ``Position.before`` are boundaries. Everything below a boundary is
     covered, but a message with the same ``seq`` and ``index`` is not. The two still compare as
-    equal. ``to_string()`` and pickles keep the class.
+    equal. ``to_string()`` and pickles keep the class. A boundary's ``tick`` says how far time had
+    come in the log, and may be much later than the last message before it.
     """
 
     __slots__ = ()

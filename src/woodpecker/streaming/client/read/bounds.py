@@ -2,11 +2,13 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from reprlib import repr as brief
 from typing import cast
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.rules.reading import absolute
 from woodpecker.streaming.client.messages import Tick
+from woodpecker.streaming.core import position_text
 from woodpecker.streaming.core.values import (
     NO_STOP,
     Boundary,
@@ -26,6 +28,20 @@ MAX_POSITION = (1 << 63) - 1  # what frames carry
 SKEW_US = 60_000_000  # between clocks
 _TIMES = (StartForm.TICK, StartForm.TIME)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def as_position(position: Position | str) -> Position:
+    """Return a position, or the one whose text this is. Raises: InvalidRequest."""
+    if isinstance(position, Position):
+        return position
+    found = Position.from_string(position)
+    # Anybody can compute the checksum, so the text may hold numbers that no frame can carry.
+    numbers = found.seq, found.index, found.term, found.tick + 1, found.low + 1
+    if not all(0 <= number < MAX_POSITION for number in numbers):
+        raise InvalidRequest(
+            f"{brief(position)} is no position of a channel: give one of to_string()"
+        )
+    return found
 
 
 def start_at(position: Position) -> Start:
@@ -64,6 +80,8 @@ def parse_start(start: StartInput) -> Start:
             return Start(form=StartForm.EARLIEST)
         case "latest":
             return Start(form=StartForm.LATEST)
+        case str() if position_text.is_meant(start):
+            return start_at(as_position(start))
         case Position():
             _check(start)
             return start_at(start)
@@ -74,8 +92,8 @@ def parse_start(start: StartInput) -> Start:
         case int() if not isinstance(start, bool):
             return Start(form=StartForm.SEQ, value=_in_bounds(start))
     raise InvalidRequest(
-        f"start {start!r}: give 'earliest', 'latest', a position, a seq, a datetime, "
-        "a duration such as '1h', or a Tick"
+        f"start {brief(start)}: give 'earliest', 'latest', a position or its to_string(), a seq, "
+        "a datetime, a duration such as '1h', or a Tick"
     )
 
 
@@ -128,6 +146,8 @@ def parse_stop(end: StopInput) -> Stop:
             return NO_STOP
         case "tail":
             return Stop(form=EndForm.TAIL)
+        case str() if position_text.is_meant(end):
+            return stop_at(as_position(end))
         case Position():
             _check(end)
             return stop_at(end)
@@ -138,7 +158,8 @@ def parse_stop(end: StopInput) -> Stop:
         case int() if not isinstance(end, bool):
             return Stop(form=EndForm.POSITION, value=_in_bounds(end))
     raise InvalidRequest(
-        f"end {end!r}: give 'tail', a position, a seq, a datetime, a duration such as '1h', or a Tick"
+        f"end {brief(end)}: give 'tail', a position or its to_string(), a seq, a datetime, "
+        "a duration such as '1h', or a Tick"
     )
 
 

@@ -9,6 +9,7 @@ from copy import copy
 
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.read.bounds import as_position
 from woodpecker.streaming.core.values import Boundary, Position
 
 TIMEOUT_MAX_S = 7 * 86_400
@@ -16,7 +17,7 @@ TIMEOUT_MAX_S = 7 * 86_400
 
 async def catch_up(
     layout: Layout,
-    point: Position | None,
+    point: Position | str | None,
     timeout_s: float | None,
     reach: Callable[[Mapping[int, Boundary]], Awaitable[None]],
 ) -> None:
@@ -30,6 +31,8 @@ async def catch_up(
         raise InvalidRequest(
             f"timeout_s={timeout_s!r}: give more than 0 and at most {TIMEOUT_MAX_S:,} seconds"
         )
+    if isinstance(point, str):
+        point = as_position(point)
     if point is not None and not isinstance(point, Position):
         raise InvalidRequest(f"point={point!r}: give a read point, or position.after()")
     waits_for = "no leader has given a read point"

@@ -67,6 +67,7 @@ class Asked:
     where: Where
     ticks: bool
     channel: str = ""  # the partition's name, for warnings
+    subscription: str = ""  # the name of the one that reads, for advice
     origin: PartitionId | None = None  # for the positions that are handed out
     frames: bool = False  # deliver stored messages as they came, without an object for each
     refuses_gap: bool = False  # fail if a start at a tick may have missed messages
@@ -273,6 +274,9 @@ class Consumer:
         # A replica would take ``OutOfRange`` for a trim, and look for a snapshot.
         if self._asked.is_strict and isinstance(error, ForeignPosition):
             error = InvalidRequest(str(error))
+        elif (name := self._asked.subscription) and type(error) is OutOfRange:
+            advice = f"To do so, reset the subscription {name!r}"
+            error = OutOfRange(f"{error}. {advice}", earliest=error.earliest, tail=error.tail)
         # The leader may report the end of a read that has already failed here.
         self.is_over, self.error = True, error or self.error
         self.has_begun.set()

@@ -117,7 +117,7 @@ class Deliveries:
         """Ask the leader to say at once how far it has looked for this consumer's messages."""
         self._lane.ask_progress(self.consumer)
 
-    async def catch_up(self, point: Position | None, timeout_s: float | None) -> None:
+    async def catch_up(self, point: Position | str | None, timeout_s: float | None) -> None:
         """Refuse, because only the readers that ``Channel`` returns track their progress."""
         raise InvalidRequest("this reader cannot catch up: use one from Channel.consume")
 
@@ -325,7 +325,7 @@ class ChannelDeliveries:
             if len(self._unbegun) + (self._given is not None) > 1:
                 self._look = asyncio.get_running_loop().call_later(LOOK_S, self._follow_program)
 
-    async def catch_up(self, point: Position | None, timeout_s: float | None) -> None:
+    async def catch_up(self, point: Position | str | None, timeout_s: float | None) -> None:
         """See ``Consumption.catch_up``. Any task may call it."""
         if self._asked.stop != NO_STOP:
             raise InvalidRequest("a reader with an end cannot catch up: leave out end")
@@ -580,7 +580,7 @@ class Consumption[Item: Message | TickSignal](_Reader[Item]):
         return delivery.messages if delivery.signal is None else (delivery.signal,)
 
     async def catch_up(
-        self, point: Position | None = None, *, timeout_s: float | None = None
+        self, point: Position | str | None = None, *, timeout_s: float | None = None
     ) -> None:
         """Wait until the loop over this reader has handled every message before a read point.
 
@@ -588,9 +588,10 @@ class Consumption[Item: Message | TickSignal](_Reader[Item]):
         An open Kafka transaction before the point delays the call until that transaction ends.
 
         Args:
-            point: A result of ``Channel.read_point``, or ``position.after()`` of your own message.
-                The call then waits only for the partition that the position came from. With None,
-                it covers every message, in all partitions, that was acknowledged before it.
+            point: A result of ``Channel.read_point``, or ``position.after()`` of your own message,
+                or the text of either. The call then waits only for the partition that the position
+                came from. With None, it covers every message, in all partitions, that was
+                acknowledged before it.
             timeout_s: How long to wait. The default is the client's ``timeout_s``.
         Raises:
             Unavailable: The time is up. The reader continues.
@@ -631,7 +632,7 @@ class BatchConsumption(_Reader[list[Message]]):
         return (item,) if item else ()
 
     async def catch_up(
-        self, point: Position | None = None, *, timeout_s: float | None = None
+        self, point: Position | str | None = None, *, timeout_s: float | None = None
     ) -> None:
         """Wait until the loop has handled all before a read point. See ``Consumption.catch_up``."""
         await self._deliveries.catch_up(point, timeout_s)

@@ -17,6 +17,7 @@ from woodpecker.log.rules.channel_snapshots import covers
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.read.bounds import as_position
 from woodpecker.streaming.client.read.catching_up import may_be_cut_off
 from woodpecker.streaming.client.replicas.message_list import MessageList, describe_list
 from woodpecker.streaming.client.replicas.options import ReplicaOptions
@@ -33,6 +34,7 @@ from woodpecker.streaming.client.replicas.starting import Starter
 from woodpecker.streaming.client.replicas.transacting import Decide, State, Transactor
 from woodpecker.streaming.client.write.conditions import Reads
 from woodpecker.streaming.client.write.producer import Producer
+from woodpecker.streaming.core import position_text
 from woodpecker.streaming.core.bookmarks import read_bookmark
 from woodpecker.streaming.core.replicas.records import MOST_TEXT_CHARS, SnapshotHead
 from woodpecker.streaming.core.values import Boundary, Position
@@ -48,7 +50,7 @@ from woodpecker.streaming.requests.replicas import (
 FOLLOWS_WITHIN_MS = 1_000.0  # a node follows once it catches up this fast
 
 ApplyList = Callable[[MessageList], object]
-Written = Position | str | Sequence[Position] | Mapping[str, Position]
+Written = Position | str | Sequence[Position | str] | Mapping[str, Position | str]
 
 
 class ChannelReplica(BaseReplica):
@@ -141,7 +143,7 @@ class ChannelReplica(BaseReplica):
         Args:
             position: What a producer, a commit or a broadcast has returned: the position of a
                 message in any partition, or several of them. Or boundaries, such as a read point,
-                or a bookmark of any replica.
+                or a bookmark of any replica. The text of a position works too.
             timeout_s: How long to wait. By default there is no limit.
         Raises:
             TimeoutError: ``timeout_s`` has passed. The replica stays usable.
@@ -283,7 +285,7 @@ class ChannelReplica(BaseReplica):
 
     def _ends_of(self, written: Written) -> list[Boundary]:
         layout = self._layout
-        if isinstance(written, str):
+        if isinstance(written, str) and not position_text.is_meant(written):
             bookmark = read_bookmark(written)
             ends = [*bookmark.positions, *bookmark.ahead]
             own = [end for end in ends if layout.is_whole or end.partition == layout.first_number]
@@ -301,7 +303,7 @@ class ChannelReplica(BaseReplica):
                 raise InvalidRequest(f"{self!r}: that broadcast was not written to its channel")
         else:
             found = written if isinstance(written, list | tuple) else [written]
-        ends = [position.after() for position in found if isinstance(position, Position)]
+        ends = [as_position(one).after() for one in found if isinstance(one, Position | str)]
         if len(ends) < len(found):
             raise InvalidRequest(
                 "wait_for needs the position of a message, a list of them, the result of a "

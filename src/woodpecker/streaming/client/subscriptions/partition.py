@@ -28,7 +28,7 @@ from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import origin_of
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.read.bounds import start_at
+from woodpecker.streaming.client.read.bounds import as_position, start_at
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries, check_origin
@@ -198,6 +198,7 @@ class PartitionSubscription:
             origin=origin_of(self._info),
             whole=True,
             steps=True,
+            subscription=self.name,
             joins=self._whole.joins,
         )
         self._deliveries = Deliveries(self._lane, asked, None)
@@ -278,7 +279,7 @@ class PartitionSubscription:
 
     # --- acknowledging ---
 
-    def plain_key(self, message: Message | Position) -> Key | None:
+    def plain_key(self, message: Message | Position | str) -> Key | None:
         """Return the key of a message that can certainly be acknowledged. Any thread may call it."""
         if isinstance(message, Message):
             key = message._seq, message._index  # noqa: SLF001  a position costs more than the rest
@@ -295,7 +296,7 @@ class PartitionSubscription:
         is_here = origin is None or origin.vcid == self._info.vcid
         return key if is_here and self._was_taken(key, acks) else None
 
-    def acknowledge(self, message: Message | Position, *, is_through: bool) -> None:
+    def acknowledge(self, message: Message | Position | str, *, is_through: bool) -> None:
         """Acknowledge one message, or with ``is_through`` all up to it."""
         if key := self.plain_key(message) or self._checked_key(message, is_through=is_through):
             self.record(key, is_through=is_through)
@@ -304,6 +305,8 @@ class PartitionSubscription:
         """Raise why a message cannot be acknowledged. Return None if it needs no acknowledgement."""
         acks, _ = self._opened
         self.check()
+        if isinstance(message, str):
+            message = as_position(message)
         if not isinstance(message, Message | Position):
             raise InvalidRequest(
                 f"subscription {self.name!r} cannot acknowledge a value of type "

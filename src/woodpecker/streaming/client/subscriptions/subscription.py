@@ -24,6 +24,7 @@ from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import RETRY_MS, Layout
 from woodpecker.streaming.client.messages import Message, tell_partition
+from woodpecker.streaming.client.read.bounds import as_position
 from woodpecker.streaming.client.read.catching_up import catch_up
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.deliveries import Gathering, Numbered
@@ -296,8 +297,8 @@ class Subscription:
 
     # --- acknowledging ---
 
-    async def ack(self, message: Message | Position) -> None:
-        """Acknowledge one message.
+    async def ack(self, message: Message | Position | str) -> None:
+        """Acknowledge one message. You can also give its position, or the text of that.
 
         You can acknowledge messages in any order, and acknowledging one twice does no harm.
 
@@ -311,26 +312,31 @@ class Subscription:
         """
         self._part_of(message).acknowledge(message, is_through=False)
 
-    async def ack_through(self, message: Message | Position) -> None:
+    async def ack_through(self, message: Message | Position | str) -> None:
         """Acknowledge a message and all earlier ones in its partition. It works like ``ack``.
 
         Given a ``Boundary``, it acknowledges the messages before that.
         """
         self._part_of(message).acknowledge(message, is_through=True)
 
-    def _part_of(self, message: Message | Position) -> PartitionSubscription:
+    def _part_of(self, message: Message | Position | str) -> PartitionSubscription:
         """Find the partition of a message. Any thread may call it."""
         if len(self._parts) == 1:
             return self._parts[0]
         if not isinstance(message, Position):
             # ``message.partition`` depends on the handle that it was read through.
             origin = getattr(message, "_origin", None)
-            index: int = getattr(message, "_partition", 0) if origin is None else origin.number
+            index: int = self._index_of(message) if origin is None else origin.number
             # Any partition refuses what is not its own, and says why.
             return self._parts[index if index < len(self._parts) else 0]
         if (index := self._layout.known_index_of(message)) >= len(self._parts):
             raise InvalidRequest(f"{message} was not delivered by subscription {self.name!r}")
         return self._parts[index]
+
+    def _index_of(self, message: object) -> int:
+        if isinstance(message, str):
+            return self._layout.known_index_of(as_position(message))
+        return getattr(message, "_partition", 0)
 
     # --- looking ---
 
@@ -351,7 +357,7 @@ class Subscription:
         """
         return sum(part.lag for part in self._parts[: self._open_count or 1])
 
-    async def wait_until(self, position: Position) -> None:
+    async def wait_until(self, position: Position | str) -> None:
         """Wait until this consumer has acknowledged everything up to and including ``position``.
 
         Use it to find out when your own writes have been processed. Another task must iterate and
@@ -363,11 +369,12 @@ class Subscription:
             Fenced: Another consumer has taken over.
             Closed: The subscription is not open.
         """
+        position = as_position(position)
         part = await self._open_part(await self._layout.index_of(position))
         await part.wait_until(position.after())
 
     async def catch_up(
-        self, point: Position | None = None, *, timeout_s: float | None = None
+        self, point: Position | str | None = None, *, timeout_s: float | None = None
     ) -> None:
         """Wait until this consumer has acknowledged every message before a read point.
 

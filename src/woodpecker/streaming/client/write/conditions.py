@@ -115,7 +115,7 @@ def condition_of(
 def _parsed(text: str) -> Mapping[int, Boundary]:
     from woodpecker.streaming.core.bookmarks import read_bookmark  # noqa: PLC0415  commands start faster
 
-    if text.lstrip("\ufeff").lstrip().startswith(position_text.PREFIX):
+    if position_text.is_meant(text):
         return _by_partition([Position.from_string(text).after()])
     bookmark = read_bookmark(text)
     if bookmark.is_astride:

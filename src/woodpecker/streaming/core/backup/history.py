@@ -107,7 +107,7 @@ class History:
             for position in positions:
                 if is_cut_off(position, fork):
                     seq = min(position.seq, fork.seq)
-                    advice = f"continue at seq {seq}, or open the subscription again"
+                    advice = f"continue at seq {seq}; a subscription must be opened again"
                     return _refusal(position, fork, advice, seq)
         return None
 

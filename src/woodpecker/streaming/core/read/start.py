@@ -110,6 +110,6 @@ def out_of_range(channel: Vchannel, seq: int, earliest: int) -> Refusal:
     partition = channel.name if ":" in channel.name else f"{channel.name}:0"
     text = (
         f"channel {channel.name!r}: {what} have expired or were trimmed; "
-        f"in {partition!r}, continue at seq {earliest} or reset the subscription to 'earliest'"
+        f"in {partition!r}, continue at seq {earliest} or at 'earliest'"
     )
     return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=earliest)
