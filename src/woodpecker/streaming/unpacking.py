@@ -14,6 +14,7 @@ from woodpecker.streaming.codec.broadcast_origin import as_copy
 from woodpecker.streaming.codec.kafka_records import (
     BROADCAST_EPOCH,
     OpenBatch,
+    Outline,
     RecordColumns,
     read_head,
 )
@@ -57,6 +58,15 @@ class Unpacker:
     def first_indexes(self) -> Sequence[int]:
         """The index of the first message of each part."""
         return self._batch.first_indexes if self.is_readable else (0,)
+
+    @property
+    def outline(self) -> Outline | None:
+        """See ``OpenBatch``."""
+        return self._batch.outline
+
+    def trust(self, outline: Outline) -> None:
+        """See ``OpenBatch``. Call it before ``opening`` begins."""
+        self._batch.trust(outline)
 
     def parts_from(self, index: int) -> range:
         """Return the numbers of the parts, from the one with this index on."""

@@ -196,6 +196,23 @@ async def test_the_console_unpacks_only_the_page_that_it_shows():
             before = page.older
 
 
+@on_virtual_time
+async def test_a_large_batch_is_scanned_once_for_all_pages():
+    async with a_service() as service:
+        await service.connect().create("t")
+        await plant(service, dense(12_000))
+        channel, start = await service.native.open_channel("t"), "earliest"
+        backend = SimpleNamespace(runtime=service.runtime, decoding=Decoding(None, service.runtime))
+        with patch.object(OpenBatch, "scan", autospec=True, side_effect=OpenBatch.scan) as scan:
+            for first in (0, 600, 1_200):
+                page = await read_partition(
+                    backend, channel, Reading(name="t", start=start, limit=600)
+                )
+                assert [one.offset for one in page.messages] == [*range(first, first + 600)]
+                start = page.next
+        assert scan.call_count == 1
+
+
 @pytest.mark.deep
 @on_virtual_time
 async def test_a_native_batch_is_packed_for_kafka_in_steps():

@@ -366,6 +366,13 @@ class RecordColumns(Struct):
         )
 
 
+class Outline(Struct, frozen=True):
+    """Where the parts of a validated batch begin, as ``OpenBatch`` keeps it."""
+
+    part_starts: list[tuple[int, int]]
+    first_indexes: list[int]
+
+
 class OpenBatch:
     """Reads the records of one batch in *parts*, each of which takes one step.
 
@@ -443,9 +450,21 @@ class OpenBatch:
         if at < len(self.plain):
             self.flaw = f"a batch has {len(self.plain) - at} bytes after its last record"
 
+    @property
+    def outline(self) -> Outline | None:
+        """What spares another reader the scan. Only a large batch that is valid has one."""
+        is_large = self._is_valid and self.head.count > HELD_RECORDS
+        return Outline(self._part_starts, self.first_indexes) if is_large else None
+
+    def trust(self, outline: Outline) -> None:
+        """Take over the outline of the same bytes, so that ``validate`` only decompresses them."""
+        self._part_starts, self.first_indexes = outline.part_starts, outline.first_indexes
+        self._is_valid = True
+
     def validate(self) -> Generator[int]:
         """Scan the batch unless that was done, and yield the work of each step."""
         if self._is_valid:
+            yield from self.decompress()
             return
         held, work = [], 0
         try:

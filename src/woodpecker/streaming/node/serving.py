@@ -16,6 +16,7 @@ from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.known_starts import KnownStarts
 from woodpecker.streaming.node.read.letter_holds import DeadLetterHolds
 from woodpecker.streaming.node.read.lineage import Lineage
+from woodpecker.streaming.node.read.outlines import Outlines
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import Tail
@@ -44,6 +45,7 @@ class Serving(Protocol):
     isolation: Isolation
     starts: KnownStarts
     ages: Ages
+    outlines: Outlines
     subscriptions: Subscriptions
     letter_holds: DeadLetterHolds
     runtime: Runtime

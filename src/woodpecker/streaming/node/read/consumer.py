@@ -465,13 +465,10 @@ class ServedConsumer:
             self._note_read(_size_of(delivery))
         self._hold(
             outgoing_of(
-                delivery,
-                self._wish.where,
-                self._stop,
-                unpacks=self._unpacks,
-                marks_nulls=self._wish.marks_nulls,
+                delivery, self._wish.where, self._stop, unpacks=self._unpacks,
+                marks_nulls=self._wish.marks_nulls, outlines=self._serving.outlines,
             )
-        )
+        )  # fmt: skip
         if not self._send_held():
             self._source = _emptied(source)
             self._charged_bytes = _size_of(delivery) if rates else 0
@@ -706,6 +703,7 @@ class ServedConsumer:
                     unpacks=self._unpacks,
                     marks_nulls=self._wish.marks_nulls,
                     takes_stored=takes_stored,
+                    outlines=self._serving.outlines,
                 )
             )
             self._after_taking()

@@ -45,6 +45,7 @@ from woodpecker.streaming.node.read.log_batch import (
     size_of,
     sizes_of_pairs,
 )
+from woodpecker.streaming.node.read.outlines import Outlines
 from woodpecker.streaming.unpacking import Unpacker
 
 # Native messages up to this cost are handed over at once, without and with a filter.
@@ -181,6 +182,7 @@ def outgoing_of(
     *,
     unpacks: bool = False,
     marks_nulls: bool = False,
+    outlines: Outlines | None = None,
 ) -> OutgoingBatch | Unpacking | None:
     """Return the messages of a delivery that the consumer receives, or None if there are none.
 
@@ -202,7 +204,9 @@ def outgoing_of(
     first = delivery.pieces[0]
     if isinstance(first.meta.column.body, Records) and first.content is not None:
         batch = first.content.messages.payloads[0]
-        return _unpacking(delivery, batch, delivery.skip, where, stop, marks_nulls=marks_nulls)
+        return _unpacking(
+            delivery, batch, delivery.skip, where, stop, outlines, marks_nulls=marks_nulls
+        )
     cost_bytes = sum(
         [piece.content.size_bytes for piece in delivery.pieces if piece.content is not None]
     )
@@ -221,6 +225,7 @@ def outgoing_of_entry(
     unpacks: bool = False,
     marks_nulls: bool = False,
     takes_stored: bool = False,
+    outlines: Outlines | None = None,
 ) -> OutgoingBatch | Unpacking | None:
     """Do the same as ``outgoing_of`` for the messages of an archive's entry from ``start`` on.
 
@@ -249,7 +254,9 @@ def outgoing_of_entry(
         if entry.seq < start.seq:
             return None
         index = 0 if is_whole else start.index
-        return _unpacking(entry, entry.payloads[0], index, where, stop, marks_nulls=marks_nulls)
+        return _unpacking(
+            entry, entry.payloads[0], index, where, stop, outlines, marks_nulls=marks_nulls
+        )
     if not _is_small(entry.size_bytes + ENTRY_OVERHEAD_BYTES * entry.messages, where):
         return _in_steps(entry, start, where, stop)
     whole = whole_of_entry(entry)
@@ -305,11 +312,15 @@ def _unpacking(
     first_index: int,
     where: Where,
     stop: Stop,
+    outlines: Outlines | None,
     *,
     marks_nulls: bool,
 ) -> Unpacking:
     unpacker = Unpacker(batch)
-    yield from zip(unpacker.opening, repeat(None))
+    opening = unpacker.opening
+    if outlines is not None:
+        opening = outlines.open(unpacker, source.seq, source.tick, batch)
+    yield from zip(opening, repeat(None))
     numbers = unpacker.parts_from(first_index)
     for number in numbers:
         work, part = unpack_part(source, unpacker, number, marks_nulls=marks_nulls)
