@@ -135,13 +135,14 @@ async def test_a_search_resumes_after_its_position_was_trimmed(tmp_path):
         ]
 
 
-async def test_the_newest_messages_come_from_every_partition(tmp_path, monkeypatch):
+async def test_the_newest_messages_are_those_of_all_partitions_together(tmp_path, monkeypatch):
     monkeypatch.setattr(search, "NEWEST_S", 600)
-    async with reading(tmp_path) as (_, read):
+    async with reading(tmp_path) as (channel, read):
+        ticks = sorted([one.tick async for one in channel.consume(end="tail")])
         page = await read(all_partitions=True, limit=PARTITIONS)
         default = await read()
         future = await pages_of(read, text="order", start="2200-01-01T00:00:00Z")
-    assert sorted(one.partition for one in page.messages) == [*range(PARTITIONS)]
+    assert [one.tick for one in page.messages] == ticks[-PARTITIONS:]
     assert {one.partition for one in default.messages} == {0}
     assert numbers_in(future) == []
     assert page.unread_partitions == []

@@ -38,6 +38,7 @@ class Session(Answer):
     may_operate: bool
     may_list_users: bool
     may_change: bool
+    may_read_everything: bool = False
 
 
 class Logout(Answer):
@@ -369,6 +370,7 @@ class Message(msgspec.Struct, kw_only=True, omit_defaults=True):
     decoded_bytes: int | None = None
     decode_error: str | None = None
     broadcast: Broadcast | None = None
+    is_tombstone: bool = False
 
 
 class Messages(Answer):

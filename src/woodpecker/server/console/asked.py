@@ -24,13 +24,20 @@ PayloadBytes = Annotated[
 Seq = Annotated[int, Meta(ge=0)]
 Partition = Annotated[int, Meta(description="The number of the partition.", ge=0)]
 Type = Annotated[str | None, Meta(description="Return only messages of this type.")]
-Key = Annotated[str | None, Meta(description="Return only messages with this key.")]
+Key = Annotated[str | None, Meta(description="Return only messages and broadcasts with this key.")]
 Text = Annotated[
     str, Meta(description="Return only messages whose payload contains this text.", max_length=1024)
 ]
 KeyBytes = Annotated[bytes | None, Meta(description="Like key, for a binary key in Base64.")]
 TextBytes = Annotated[
     bytes, Meta(description="Like text, for binary data in Base64.", max_length=1024)
+]
+BarriersOnce = Annotated[
+    bool,
+    Meta(
+        description="Treat the copies of a barrier in all partitions as one message. A search counts "
+        "them once, but still returns each."
+    ),
 ]
 SomePartition = Annotated[Seq | None, Meta(description="Read only this partition.")]
 
@@ -86,6 +93,7 @@ class Reading(Named):
         Seq | None, Meta(description="Search each partition only up to this tick, exclusively.")
     ] = None
     payload_bytes: PayloadBytes = 4096
+    barriers_once: BarriersOnce = False
 
 
 class Tailing(Named):
@@ -105,6 +113,7 @@ class Tailing(Named):
     ] = msgspec.field(name="from", default="")
     partition: SomePartition = None
     payload_bytes: PayloadBytes = 1024
+    barriers_once: BarriersOnce = False
 
 
 class OfPartitions(Named):

@@ -57,7 +57,6 @@ class ChannelDecoding:
     """Decodes the messages of one channel."""
 
     def __init__(self, client: RegistryClient | None, runtime: Runtime, channel: str) -> None:
-        self.is_on = client is not None
         self._decoder = None if client is None else Decoder(client, channel)
         self._runtime = runtime
         self._outage = ""

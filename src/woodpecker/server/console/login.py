@@ -24,6 +24,7 @@ WRONG_KEY_MS = 1_000.0  # The delay after a wrong key, which slows down guessing
 LOGIN = "login"
 LOG_IN = "log in"  # The action's name in the audit log.
 BEARER, BASIC = "Bearer ", "Basic "
+HOW_TO_LOG_IN = "give a user's name with their key or password"
 NEEDS_USERS = (
     "other machines can reach this console, and the service has no login: add a user with "
     "`woodpecker user add`, or set --http to 127.0.0.1 and leave --console-hosts out"
@@ -115,7 +116,16 @@ class UsersOnly:
         """Check a key sent in clear text, which must arrive over loopback or a trusted proxy."""
         if user:
             return self._authorizer.basic(f"{user}:{key}")
-        return self._authorizer.admit(BEARER + token_of(key.encode()), "")
+        try:
+            return self._authorizer.admit(BEARER + token_of(key.encode()), "")
+        except Refused as error:
+            if error.refusal.kind is not ErrorCode.DENIED:
+                raise
+            # The service's own advice is about the variables and files of its clients.
+            problem = "that is not the cluster's secret" if key else "the login is empty"
+            raise Refused(
+                Refusal(kind=ErrorCode.DENIED, message=f"{problem}: {HOW_TO_LOG_IN}")
+            ) from None
 
     async def admit_token(self, token: str) -> Visitor:
         return await self._authorizer.oauth(token)

@@ -29,9 +29,10 @@ from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.read.bounds import StartInput
 from woodpecker.streaming.client.trimming import ChannelTrim
 from woodpecker.streaming.core.access.permissions import Action
-from woodpecker.streaming.core.channels import topic_attributes
+from woodpecker.streaming.core.channels.keeping import altered
 from woodpecker.streaming.core.channels.protection import check_deletable
-from woodpecker.streaming.core.channels.topic_policy import Options, policy_of, settings_for
+from woodpecker.streaming.core.channels.topic_attributes import is_only_compacted
+from woodpecker.streaming.core.channels.topic_policy import Options, policy_of
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.removal import HolderKind, Removal, holder_of, labels_that_stop
@@ -39,6 +40,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import Locate
 
 MOST_AGE_S, MOST_BYTES = (1 << 40) - 1, (1 << 63) - 1
+COMPACTED_TOO = "The channel stays compacted, but a limit also removes the newest message of a key."
 _HELD = re.compile(r"-held-([0-9]{1,16})-")
 
 
@@ -69,6 +71,9 @@ async def change_retention(backend: Backend, asked: Retaining) -> Change:
     flags = _flags(asked, has_age=age_s is not None, has_size=size_bytes is not None)
     if not flags:
         raise InvalidRequest("nothing to change: give another age or size")
+    # Compaction alone ignores limits, so the command has to ask for both.
+    ends_compaction_alone = bool(age_s or size_bytes) and is_only_compacted(info.attributes)
+    flags += ["--compact"] * ends_compaction_alone
     old_age_s, old_bytes = info.retention_age_s, policy_of(info.attributes).retention_bytes
     plan = Plan(
         words=["channel", "alter", info.name, *flags, "--if-number", str(info.vcid)],
@@ -86,11 +91,11 @@ async def change_retention(backend: Backend, asked: Retaining) -> Change:
             plan = replace(plan, confirm=plan.confirm + _held(backend, info, before_us, old))
         return await plan.apply(backend, asked.confirm)
     with _as_invalid():
-        options = Options(compact=None, retention_bytes=size_bytes, retention_age_s=age_s)
-        settings_for(options, info.attributes, old_age_s)
-        topic_attributes.changed(info.attributes, old_age_s, given=(), without=(), new_age_s=age_s)
+        compact = ends_compaction_alone or None
+        options = Options(compact=compact, retention_bytes=size_bytes, retention_age_s=age_s)
+        altered((info.attributes, old_age_s), options, (), ())
     age_s, size_bytes = _if_lower(age_s, old_age_s), _if_lower(size_bytes, old_bytes)
-    effects = []
+    effects = [COMPACTED_TOO] if ends_compaction_alone else []
     if age_s:
         effect, held = await _expiring(backend, info, age_s, asked.age)
         effects.append(effect)

@@ -46,7 +46,8 @@ class Filter:
     """Selects messages by their key, their type and text in their payload, raw or decoded.
 
     Attributes:
-        where: the part of the filter that the leader can apply. It cannot decode keys.
+        where: the part of the filter that the leader can apply. It cannot decode keys, and does
+            not know those of broadcasts.
         decode_error: why a message may have been missed, or "".
     """
 
@@ -58,8 +59,7 @@ class Filter:
         self._type = asked.type or None
         self._text = asked.text.encode() or asked.text_base64
         self._decoding = decoding
-        is_for_leader = not (key and decoding.is_on)
-        self.where = Where(type=asked.type, key=key if is_for_leader else None)
+        self.where = Where(type=asked.type, key=None if key else key)
         self.decode_error = ""
 
     @property
@@ -99,6 +99,9 @@ class Filter:
     def _has_key(self, message: Message) -> bool:
         if not self._key or message.key == self._key:
             return True
+        if message.key is None:
+            origin = message.broadcast
+            return origin is not None and (origin.key or "").encode() == self._key
         self._decoding.check_key(message)
         return (self._decoding.key(message) or "").encode() == self._key
 
@@ -107,6 +110,12 @@ class Filter:
             return True
         decoded = self._decoding.payload(message)
         return decoded is not None and contains(decoded, self._text)
+
+
+def is_further_copy(message: Message, partition: int) -> bool:
+    """Return whether a message is a copy of a barrier that a lower partition has too."""
+    origin = None if message.key else message.broadcast
+    return origin is not None and origin.is_barrier and partition > origin.partitions[0]
 
 
 def contains(payload: bytes, text: bytes) -> bool:
@@ -389,6 +398,8 @@ class LiveTail:
         if stored:
             self._positions.setdefault(stored[0].partition, stored[0].position)
         batch = await self._wanted.select(new)
+        if self._asked.barriers_once and new[0].partition:
+            batch = [one for one in batch if not is_further_copy(one, one.partition)]
         await self._decoding.load(batch[-TAIL_MOST:])
         self._newest.add(batch)
         self._count += len(batch)
@@ -494,6 +505,7 @@ def shown(
         id=id_of(message),
         type=message.type or "",
         decoded_key=decoding.key(message),
+        is_tombstone=message.is_tombstone,
         **found,
         **_decoded_fields(message, decoding, payload_bytes),
     )

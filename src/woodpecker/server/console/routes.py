@@ -98,6 +98,7 @@ async def session(backend: Backend, _: asked.Asked) -> answers.Session:
         may_operate=backend.reception.allows(Action.OPERATE, ""),
         may_list_users=backend.reception.allows(Action.DESCRIBE_CLUSTER, ""),
         may_change=backend.view.may_change,
+        may_read_everything=backend.reception.reads_everything(),
     )
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
@@ -21,7 +22,13 @@ from woodpecker.server.console import answers, messages, slow_reads
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.decoding import ChannelDecoding
-from woodpecker.server.console.messages import KEPT_BYTES, Filter, position_text, shown
+from woodpecker.server.console.messages import (
+    KEPT_BYTES,
+    Filter,
+    is_further_copy,
+    position_text,
+    shown,
+)
 from woodpecker.server.console.partitions import AT_ONCE, gather_some, read_point_of
 from woodpecker.streaming.client.channel import Channel, consume_parts
 from woodpecker.streaming.client.messages import Message, Tick
@@ -40,6 +47,8 @@ NEWEST_S = 4.0
 LOOK_AHEAD_S = 1.0
 # The first read for the newest messages covers this many times what evenly written partitions need.
 WINDOW_FACTOR = 4
+# Each further read of a partition for the newest messages takes up to this many times more of them.
+GROWTH_FACTOR = 4
 
 _RESUME = re.compile(
     r"(\d{1,9})/(\d{1,19}(?:\.\d{1,9})?)?/(earliest|latest|tick:\d{1,19})", re.ASCII
@@ -74,7 +83,7 @@ async def _read(
         if has_seq:
             raise InvalidRequest("a seq is a position in one partition: choose the partition")
         if not is_filtered and not asked.start:
-            return await _newest_of_each(backend, channel, asked), channel
+            return await _newest_of_all(backend, channel, asked), channel
         return await _search(backend, channel, range(channel.partitions), asked), channel
     number = asked.partition or 0
     part = channel.partition(number)
@@ -109,32 +118,65 @@ async def _check_seq(part: Channel, start: str) -> None:
         )
 
 
-async def _newest_of_each(backend: Backend, channel: Channel, asked: Reading) -> answers.Messages:
-    """Divide the limit among the partitions, and order their newest messages by time."""
-    per_partition = ceil(asked.limit / channel.partitions)
-    share_bytes = KEPT_BYTES // (per_partition * channel.partitions)
+async def _newest_of_all(backend: Backend, channel: Channel, asked: Reading) -> answers.Messages:
+    """Read an equal share of each partition, and then more of those that may have newer messages."""
+    share = ceil(asked.limit / channel.partitions)
+    share_bytes = KEPT_BYTES // (share * channel.partitions)
     asked = replace(asked, payload_bytes=min(asked.payload_bytes, share_bytes))
     numbers = range(channel.partitions)
     in_log = Counter(channel.partition(number).pchannel for number in numbers)
+    until_ms = backend.runtime.monotonic_ms() + 1000 * NEWEST_S
+    wanted = dict.fromkeys(numbers, (share, ""))  # how many messages, and before which position
 
     async def read(number: int) -> answers.Messages:
-        part = channel.partition(number)
-        window = WINDOW_FACTOR * per_partition * in_log[part.pchannel]
+        part, (limit, before) = channel.partition(number), wanted[number]
+        window = WINDOW_FACTOR * limit * in_log[part.pchannel]
         return await messages.read_partition(
-            backend, part, asked, number=number, limit=per_partition, window=window
+            backend, part, replace(asked, before=before), number=number, limit=limit, window=window
         )
 
-    pages = await gather_some(backend.runtime, read, numbers, NEWEST_S)
-    found = [message for page in pages.values() for message in page.messages]
-    # An empty page that points to older messages ran out of time before it found any.
-    unread = [n for n in numbers if n not in pages or (pages[n].older and not pages[n].messages)]
+    found: list[answers.Message] = []
+    unread: list[int] = []
+    while wanted:
+        wait_s = max(0.0, until_ms - backend.runtime.monotonic_ms()) / 1000
+        pages = await gather_some(backend.runtime, read, list(wanted), wait_s)
+        # An empty page that points to older messages ran out of time before it found any.
+        unread += [
+            n for n in wanted if n not in pages or (pages[n].older and not pages[n].messages)
+        ]
+        added = [message for page in pages.values() for message in page.messages]
+        found = _newest_first([*found, *added], asked)
+        share *= GROWTH_FACTOR
+        wanted = {
+            number: (min(share, room), page.older)
+            for number, page in pages.items()
+            if page.older
+            and page.messages
+            and (room := _room_below(page.messages[0], found, asked))
+        }
     return answers.Messages(
-        messages=sorted(found, key=lambda message: message.tick)[-asked.limit :],
-        next="",
-        older="",
-        is_end=not unread,
-        unread_partitions=unread,
+        messages=found[::-1], next="", older="", is_end=not unread, unread_partitions=sorted(unread)
     )
+
+
+def _age_of(message: answers.Message) -> tuple[int, ...]:
+    """Order messages from the newest to the oldest. Those of one batch can share their tick."""
+    seq, _, index = message.place.partition(".")
+    return -message.tick, -message.partition, -int(seq), -int(index or 0)
+
+
+def _newest_first(found: list[answers.Message], asked: Reading) -> list[answers.Message]:
+    """Return as many of the newest messages as the request wants."""
+    kept: dict[object, answers.Message] = {}
+    for message in sorted(found, key=_age_of):
+        origin = message.broadcast if asked.barriers_once else None
+        kept.setdefault(origin.id if origin and origin.is_barrier else _age_of(message), message)
+    return list(kept.values())[: asked.limit]
+
+
+def _room_below(message: answers.Message, found: list[answers.Message], asked: Reading) -> int:
+    """Return how many messages that are older than this one could still be among the newest."""
+    return asked.limit - bisect_right(found, _age_of(message), key=_age_of)
 
 
 async def _search(
@@ -184,6 +226,7 @@ class _Search:
     origin: str
     number: int
     position: str
+    counts_barriers_once: bool
     found: list[answers.Message] = field(default_factory=list)
     open_transactions: list[int] = field(default_factory=list)
     count: int = 0
@@ -213,6 +256,7 @@ class _Search:
             origin=origin,
             number=number,
             position=position,
+            counts_barriers_once=asked.barriers_once and len(numbers) > 1,
         )
 
     @property
@@ -272,7 +316,7 @@ class _Search:
             if message.is_ephemeral:
                 continue
             last = message
-            self.count += 1
+            self.count += not (self.counts_barriers_once and is_further_copy(message, self.number))
             self.read_bytes += message.size_bytes
             if wanted.matches(message):
                 self.found.append(

@@ -28,6 +28,8 @@ function takeKey() {
 
 takeKey();
 addEventListener("hashchange", () => takeKey() && location.reload());
+// All tabs share one login. If another tab changes it, nothing that the previous user saw may stay here.
+addEventListener("storage", ({ key }) => (key === TOKEN || key === null) && location.reload());
 
 export async function login(user, key) {
   const shown = btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${key}`)));
@@ -58,15 +60,27 @@ export class Refused extends Error {
   get isPassing() {
     return ["away", "unavailable", "overloaded"].includes(this.code);
   }
+
+  // What a user may not see is reported as missing too.
+  get isHidden() {
+    return ["not_found", "denied", "login"].includes(this.code);
+  }
 }
 
 const silentFor = (ms) => new Refused("away", `the member has not responded for ${ms / 1000} s`);
+
+// A browser would resolve the segments . and .., however they are encoded, and so ask for another route.
+function checkNames(route) {
+  for (const name of route.split("?")[0].split("/").slice(1)) {
+    if (name === "") throw new Refused("invalid", "the name is empty or has only spaces: type a name");
+    if (name === "." || name === "..") throw new Refused("invalid", `the console cannot use the name '${name}': choose one that begins with a letter or digit`);
+  }
+}
 
 async function refusalOf(reply) {
   const text = await reply.text();
   const type = reply.headers.get("Content-Type") ?? "";
   const problem = type.startsWith("application/json") && JSON.parse(text).error;
-  if (problem?.code === "login") gate.turnedAway(problem.message);
   if (problem?.code) return new Refused(problem.code, problem.message);
   const reason = type.startsWith("text/plain") ? text.trim().slice(0, 300) : "";
   const status = `the server responded with status ${reply.status} ${reply.statusText}`.trim();
@@ -75,6 +89,7 @@ async function refusalOf(reply) {
 
 // Yields the text of a response, as it arrives if it `isStream`. Raises Refused, also after `limitMs` of silence, and AbortError.
 async function* textOf(route, { signal, limitMs = ANSWER_MS, isStream = false, ...options } = {}) {
+  checkNames(route);
   const token = localStorage.getItem(TOKEN);
   const headers = token ? { Authorization: `Bearer ${token}`, ...options.headers } : options.headers;
   const ending = new AbortController();
@@ -93,6 +108,8 @@ async function* textOf(route, { signal, limitMs = ANSWER_MS, isStream = false, .
     }
   } catch (error) {
     signal?.throwIfAborted();
+    // The login form shows its own refusals.
+    if (error.code === "login" && route !== "/login") gate.turnedAway(error.message);
     if (error instanceof Refused) throw error;
     throw ending.signal.aborted ? silentFor(limitMs) : new Refused("away", "the member does not respond");
   } finally {
@@ -162,7 +179,7 @@ export function query(values) {
 
 // Calls `step(signal)` while the page is seen. It returns the pause before the next call in ms, or null to stop.
 // A step that fails goes to `onError`, which returns the same.
-function useSteps(step, onError, inputs) {
+export function useSteps(step, onError, inputs) {
   useEffect(() => {
     let leaving = new AbortController();
     const repeat = async () => {
@@ -184,14 +201,14 @@ function useSteps(step, onError, inputs) {
 }
 
 // The newest answer of a route and what went wrong since. It is read every `everyMs`, or with 0 until it succeeds.
-// Nothing is read while `route` is null.
+// Nothing is read while `route` is null. An answer is dropped once its subject is gone or hidden from the user.
 export function usePoll(route, everyMs = 2000, onAnswer = null) {
   const blank = { route, found: null, error: null, at: 0 };
   const [state, setState] = useState(blank);
   const told = useRef(onAnswer);
   told.current = onAnswer;
   const fail = (error) => {
-    setState((before) => ({ ...(before.route === route ? before : blank), error }));
+    setState((before) => ({ ...(before.route === route && !error.isHidden ? before : blank), error }));
     return everyMs || (error.isPassing ? AGAIN_MS : null);
   };
   const look = async (signal) => {

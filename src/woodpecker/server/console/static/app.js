@@ -2,13 +2,14 @@
 
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { gate, isKnown, logout, usePoll } from "./api.js";
-import { ChangeDialog, dialogs } from "./change.js";
+import { ChangeDialog, dialogs, pageAddress } from "./change.js";
 import { ChannelPage, ChannelsPage } from "./channels.js";
 import { DoctorPage } from "./doctor.js";
 import { GroupPage, GroupsPage } from "./groups.js";
 import { LoginPage } from "./login.js";
 import { LogPage, LogsPage } from "./logs.js";
 import { MembersPage } from "./members.js";
+import { Outcomes } from "./outcomes.js";
 import { OverviewPage } from "./overview.js";
 import { ZONE } from "./text.js";
 import { TransactionsPage } from "./transactions.js";
@@ -50,13 +51,20 @@ function App() {
   const [dialog, setDialog] = useState(null);
   const ledTo = useRef(null); // the address that a dialog has moved to, where it stays to show its result
   const [round, setRound] = useState(0); // counts the changes after which the page was read afresh
-  const asked = usePoll(stranger ? null : "/session", SESSION_MS);
+  // Parts that are read only once, such as a log's entries, must go with the right that they need.
+  const rights = useRef(null);
+  const asked = usePoll(stranger ? null : "/session", SESSION_MS, (found) => {
+    if (Object.keys(found).some((right) => rights.current?.[right] && !found[right])) setRound((last) => last + 1);
+    rights.current = found;
+  });
   const session = asked.found;
   gate.turnedAway = (why) => (setDialog(null), setStranger(why));
   dialogs.open = setDialog;
   const showAfresh = (address) => {
-    location.hash = address;
-    ledTo.current = location.hash;
+    if (address !== pageAddress()) {
+      location.hash = address;
+      ledTo.current = location.hash;
+    }
     setAt(place());
     setRound((last) => last + 1);
   };
@@ -97,6 +105,7 @@ function App() {
       </nav>
       ${isKnown() && !stranger && html`<button type="button" class="quiet leave" onClick=${logout}>Log out</button>`}
     </header>
+    <${Outcomes} />
     <main id="main" tabindex="-1" ref=${main}>
       ${stranger
         ? html`<${LoginPage} message=${stranger} onDone=${() => setStranger("")} />`

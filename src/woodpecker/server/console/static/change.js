@@ -2,16 +2,20 @@
 
 import { html, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { ask, change, query, useAction } from "./api.js";
+import { reported } from "./outcomes.js";
 import { Command, Text, Trouble } from "./parts.js";
 import { ZONE, withZone } from "./text.js";
 
 // The frame shows the dialog, so that it outlives the row or the page whose button opened it.
 export const dialogs = { open: () => {} };
 
+// The address of the open page, without its filters.
+export const pageAddress = () => location.hash.split("?")[0];
+
 // A button for the change that `route` takes, with `values` and with those of `fields`.
 // A field is { name, label, value, hint, read }, where `read` turns what was typed into the parameter.
 // With a field called "name", `route` is a function of its value.
-// If the change outdates the page, `leadsTo` is the address to show afresh.
+// If the change outdates the page, `leadsTo` is the address to show afresh, unless the user has moved on by then.
 export const Change = ({ kind = "quiet", ...wanted }) =>
   html`<button type="button" class=${kind} onClick=${() => dialogs.open(wanted)} aria-label=${wanted.title}>${wanted.label} …</button>`;
 
@@ -33,9 +37,11 @@ export function ChangeDialog({ label, title, route, values = {}, fields = [], no
   };
   const preview = useAction(() => ask(address(), { method: "POST" }), { isRepeatable: true });
   const applied = useAction(async ({ confirm }) => {
+    const began = pageAddress();
+    const changing = reported(dialog.current, title, change(address({ confirm })), (done) => done.effect);
     // A refusal may mean that the preview is outdated, so another try needs a new one.
-    const found = await change(address({ confirm })).catch((error) => (preview.reset(), Promise.reject(error)));
-    if (leadsTo) onMoved(leadsTo);
+    const found = await changing.catch((error) => (preview.reset(), Promise.reject(error)));
+    if (leadsTo !== undefined && pageAddress() === began) onMoved(leadsTo);
     return found;
   });
   const clear = () => (preview.reset(), applied.reset(), setTyped(""));

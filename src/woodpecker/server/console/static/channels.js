@@ -7,6 +7,7 @@ import { CreateChannel, ManageChannel } from "./manage.js";
 import { MessagesPart } from "./messages.js";
 import { PartitionsPart, SettingsPart } from "./partitions.js";
 import { ChannelLink, Facts, State, Text, Trouble, channelLink } from "./parts.js";
+import { REMOVAL_NOTE, noteLimits } from "./removal.js";
 import { ReplicasPart } from "./replicas.js";
 import { SubscriptionsPart } from "./subscriptions.js";
 import { bytes, count, moment, span } from "./text.js";
@@ -52,6 +53,8 @@ export const ChannelsPage = () => html`
     rows="channels"
     tools=${html`<${CreateChannel} />`}
     everyMs=${5000}
+    limit=${1000}
+    onAnswer=${(found) => found.channels.forEach(noteLimits)}
     keyOf=${(channel) => channel.id}
     empty=${(isSearch) =>
       isSearch ? "No channel has this prefix." : "There are no channels yet, or none that you may see."}
@@ -74,6 +77,7 @@ export function ChannelPage({ name, session, part = "" }) {
     if (whole) location.replace(channelLink(whole, part) + (part ? "" : `?partition=${name.slice(whole.length + 1)}`));
   }, [whole]);
   const isSingle = found?.channel.partitions === 1;
+  const isShrinking = Boolean(found) && noteLimits(found.channel);
   const [current, , Part] = TABS.find(([tab]) => tab === part) ?? TABS[0];
   return html`
     <p class="above"><a href="#/channels">Channels</a></p>
@@ -101,14 +105,15 @@ export function ChannelPage({ name, session, part = "" }) {
       ]}
     />`}
     ${found?.mirror?.stop_reason && html`<p class="trouble">The mirror has stopped: <${Text} value=${found.mirror.stop_reason} />.</p>`}
+    ${isShrinking && html`<p class="lead">${REMOVAL_NOTE} They disappear from this page then.</p>`}
     <${TopicTransactions} topic=${name} />
     <nav class="tabs" aria-label="Parts of the channel">
       ${TABS.map(
         ([tab, title]) => html`<a href=${channelLink(name, tab)} aria-current=${tab === current ? "page" : null}>${title}</a>`,
       )}
     </nav>
-    ${found || (Part === PartitionsPart && state.error?.code !== "not_found")
-      ? html`<${Part} name=${name} session=${session} found=${found} />`
+    ${found || (Part === PartitionsPart && !state.error?.isHidden)
+      ? html`<${Part} name=${name} session=${session} found=${found} isShrinking=${isShrinking} />`
       : !state.error && html`<p class="empty">Loading …</p>`}
   `;
 }

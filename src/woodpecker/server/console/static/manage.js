@@ -2,7 +2,8 @@
 
 import { html } from "./vendor/htm-preact.js";
 import { path } from "./api.js";
-import { Change } from "./change.js";
+import { Change, pageAddress } from "./change.js";
+import { REMOVAL_NOTE } from "./removal.js";
 
 const AGES = [["d", 86_400], ["h", 3_600], ["m", 60], ["s", 1]];
 const SIZES = [["TB", 1e12], ["TiB", 2 ** 40], ["GB", 1e9], ["GiB", 2 ** 30], ["MB", 1e6], ["MiB", 2 ** 20], ["kB", 1e3], ["KiB", 1024], ["B", 1]];
@@ -40,8 +41,8 @@ export const ManageChannel = ({ channel, kind }) => html`<span class="actions">
     title=${`Change retention of ${channel.name}`}
     route=${path("channels", channel.name, "retention")}
     fields=${limitsOf(channel)}
-    note=${channel.settings_withheld ? "The present limits are withheld. An empty field keeps its limit, and 0 removes it." : NOTE}
-    leadsTo=${location.hash || "#/channels"}
+    note=${`${channel.settings_withheld ? "The present limits are withheld. An empty field keeps its limit, and 0 removes it." : NOTE} ${REMOVAL_NOTE}`}
+    leadsTo=${pageAddress()}
   />
   <${Change}
     kind=${kind}

@@ -5,6 +5,8 @@ import { Refused, ask, path, query, useAction, useEvents, usePoll } from "./api.
 import { indented } from "./json.js";
 import { RedriveHints, letterOf } from "./letters.js";
 import { State, Text, Trouble, channelLink } from "./parts.js";
+import { forgetAll, useRemembered } from "./remembered.js";
+import { useKept } from "./removal.js";
 import { useSearch } from "./search.js";
 import { Send } from "./send.js";
 import { ZONE, bytes, count, hex, moment, numbered, time, withZone } from "./text.js";
@@ -20,24 +22,25 @@ const FILTERS = ["from", "key", "text", "type", "partition"];
 const filtersOf = (fields) => Object.fromEntries(FILTERS.map((name) => [name, fields.get(name) ?? ""]));
 
 // Starts afresh if a link or the back button changes the filters, or if another channel takes the name.
-export function MessagesPart({ name, found }) {
+export function MessagesPart({ name, found, isShrinking }) {
   const [visit, setVisit] = useState(0);
   useEffect(() => {
     const move = () => setVisit((last) => last + 1);
     addEventListener("hashchange", move);
     return () => removeEventListener("hashchange", move);
   }, []);
-  return html`<${Messages} key=${`${found.channel.id} ${visit}`} name=${name} found=${found} />`;
+  return html`<${Messages} key=${`${found.channel.id} ${visit}`} name=${name} found=${found} isShrinking=${isShrinking} />`;
 }
 
 // `mode` is stored, live or paused. Paused keeps the messages of the live tail on the page.
-function Messages({ name, found }) {
+function Messages({ name, found, isShrinking }) {
   const partitions = found.channel.partitions;
   const [linked] = useState(() => filtersOf(new URLSearchParams(location.hash.replace(/^[^?]*/, ""))));
   const [typed, setTyped] = useState({ ...linked, from: withZone(linked.from) });
   const [round, setRound] = useState(0); // a new round reads again, even if the form is unchanged
   const [mode, setMode] = useState("stored");
   const [form, setForm] = useState("text");
+  const readAgain = () => (forgetAll(), setRound((last) => last + 1));
   const apply = (fields, next) => {
     if (next === "paused") return setMode(next);
     if (!fields.reportValidity()) return;
@@ -48,13 +51,13 @@ function Messages({ name, found }) {
     setMode(next);
     setTyped(filters);
     // A tail resumes only with the filters for which it has counted.
-    if (next === "stored" || mode === "stored" || query(filters) !== query(typed)) setRound(round + 1);
+    if (next === "stored" || mode === "stored" || query(filters) !== query(typed)) readAgain();
   };
   const { key, text, ...rest } = typed;
-  const wanted = { ...rest, ...parameterOf("key", key), ...parameterOf("text", text) };
+  const wanted = { ...rest, ...parameterOf("key", key), ...parameterOf("text", text), barriers_once: true };
   const isAll = partitions > 1 && typed.partition === "";
   const isSearch = text || (isAll && (key || typed.type || typed.from));
-  const shared = { key: round, name, wanted, form, isAll, partitions };
+  const shared = { key: round, name, wanted, form, isAll, partitions, isShrinking, channelId: found.channel.id };
   return html`<section aria-label="Messages">
     <div class="tools">
       <form class="tools filter" onSubmit=${(event) => (event.preventDefault(), apply(event.target, "stored"))}>
@@ -74,7 +77,7 @@ function Messages({ name, found }) {
           ${mode === "live" ? "Pause" : mode === "paused" ? "Resume" : "Live"}
         </button>
       </form>
-      ${found.may_change && !found.channel.mirror_of && html`<${Send} name=${name} partitions=${partitions} onSent=${() => mode === "stored" && setRound((last) => last + 1)} />`}
+      ${found.may_change && !found.channel.mirror_of && html`<${Send} name=${name} partitions=${partitions} onSent=${() => mode === "stored" && readAgain()} />`}
       <fieldset>
         <legend>Show as</legend>
         ${FORMS.map(
@@ -92,7 +95,10 @@ function Messages({ name, found }) {
   </section>`;
 }
 
+const hasFailed = (search) => search.error !== null && !search.error.isPassing;
+
 function searchStatus(search, isAll, partitions) {
+  if (hasFailed(search)) return "The search has failed";
   if (search.forward) return "There are more matches";
   if (search.isDone) return `Reached the end of ${isAll ? `all ${count(partitions)} partitions` : "the partition"}`;
   const at = isAll && search.next.includes("/") ? ` in partition ${parseInt(search.next, 10)}` : "";
@@ -100,15 +106,17 @@ function searchStatus(search, isAll, partitions) {
   return `Paused${at}, before the end${isAll ? ". Later partitions may have earlier matches" : ""}`;
 }
 
-function Search({ name, wanted, form, isAll, partitions }) {
-  const search = useSearch(path("channels", name, "messages"), { ...wanted, all_partitions: isAll || "" }, SHOWN);
-  const { matches, skipped, isDone } = search;
+function Search({ name, wanted, form, isAll, partitions, isShrinking, channelId }) {
+  const search = useSearch(path("channels", name, "messages"), { ...wanted, all_partitions: isAll || "" }, SHOWN, `search ${channelId}`);
+  const { skipped, isDone } = search;
+  const matches = useKept(name, search.matches, isShrinking);
+  if (hasFailed(search) && !search.searched && !search.back) return html`<${Trouble} state=${search} />`;
   const shown = skipped && matches.length ? `matches ${count(skipped + 1)} to ${count(skipped + matches.length)}` : count(matches.length);
   return html`
     <p class="live" role="status">
       <${State} kind=${isDone && !search.forward ? "good" : "notice"}>${searchStatus(search, isAll, partitions)}<//>
       <span>${numbered(search.searched, "message")} searched, ${shown} shown</span>
-      ${!isDone && html`<button type="button" class="quiet" onClick=${search.toggle}>${search.isOn ? "Stop" : "Continue"}</button>`}
+      ${!isDone && !hasFailed(search) && html`<button type="button" class="quiet" onClick=${search.toggle}>${search.isOn ? "Stop" : "Continue"}</button>`}
       ${search.held.length > 0 &&
       html`<span>An open transaction hides newer messages in these partitions: ${search.held.join(", ")}</span>`}
     </p>
@@ -162,39 +170,37 @@ function Live({ name, wanted, isOn, form, onLeave }) {
   `;
 }
 
-function Stored({ name, wanted: first, form, isAll, partitions }) {
-  const [wanted, onPage] = useState(first);
-  const asked = { ...wanted, all_partitions: isAll || "", limit: SHOWN };
-  const state = usePoll(path("channels", name, "messages") + query(asked), 0);
-  const found = state.found;
-  if (!found) return state.error ? html`<${Trouble} state=${state} />` : html`<p class="empty">Loading …</p>`;
-  const isNewest = !wanted.from; // then the newest stands above, as in the live tail
-  const messages = isNewest ? [...found.messages].reverse() : found.messages;
-  const isShort = found.messages.length < SHOWN && (isNewest ? found.older : !found.is_end);
-  const unread = found.unread_partitions.length;
-  const covered = unread ? `the ${count(partitions - unread)} of ${count(partitions)} partitions that were read in time` : "each partition";
-  return html`
-    <${Trouble} state=${state} />
-    ${isAll && html`<p class="lead">These are the newest messages of ${covered}. To see more, search or choose a partition.</p>`}
-    ${isShort && html`<p role="status">There may be more messages. Continue with “${isNewest ? "Older" : "Newer"}”.</p>`}
-    <${Rows} name=${name} messages=${messages} undecoded=${found.decode_error} quota=${found.quota_notice} form=${form} empty="No messages." />
-    <div class="pages">
-      ${found.older &&
-      html`<button type="button" onClick=${() => onPage({ ...wanted, from: "", before: found.older })}>
-        Older
-      </button>`}
-      ${!found.is_end && found.next &&
-      html`<button type="button" onClick=${() => onPage({ ...wanted, from: found.next, before: "" })}>
-        Newer
-      </button>`}
-    </div>
-  `;
+// Cuts a response to a page. It has one more message than the page if there is another page in its direction.
+function pageOf(found, isForward) {
+  const { messages, older } = found;
+  const newer = found.is_end ? "" : found.next;
+  if (messages.length <= SHOWN) return { messages, older, newer, isShort: Boolean(isForward ? newer : older) };
+  if (isForward) return { messages: messages.slice(0, SHOWN), older, newer: messages[SHOWN].place };
+  return { messages: messages.slice(1), older: messages[1].place, newer };
 }
 
-// Each partition has a copy of a barrier, which replicas apply once. Only the first copy gets a row.
-function withBarriersOnce(messages) {
-  const seen = new Set();
-  return messages.filter(({ broadcast }) => !broadcast?.is_barrier || (!seen.has(broadcast.id) && seen.add(broadcast.id)));
+function Stored({ name, wanted, form, isAll, partitions, isShrinking, channelId }) {
+  const [bound, turnTo] = useRemembered(`page ${channelId}`, { from: wanted.from });
+  const asked = { ...wanted, from: "", ...bound, all_partitions: isAll || "", limit: isAll ? SHOWN : SHOWN + 1 };
+  const state = usePoll(path("channels", name, "messages") + query(asked), 0);
+  const found = state.found;
+  const page = found && pageOf(found, Boolean(bound.from));
+  const kept = useKept(name, page?.messages ?? [], isShrinking);
+  if (!found) return state.error ? html`<${Trouble} state=${state} />` : html`<p class="empty">Loading …</p>`;
+  // Without From, the newest message is at the top of every page, as in the live tail.
+  const messages = wanted.from ? kept : kept.toReversed();
+  const unread = found.unread_partitions.length;
+  const covered = unread ? `the ${count(partitions - unread)} of ${count(partitions)} partitions that were read in time` : "all partitions";
+  return html`
+    <${Trouble} state=${state} />
+    ${isAll && html`<p class="lead">These are the newest messages of ${covered}. To see older ones, set From or choose a partition.</p>`}
+    ${page.isShort && html`<p role="status">There may be more messages. Continue with “${bound.from ? "Newer" : "Older"}”.</p>`}
+    <${Rows} name=${name} messages=${messages} undecoded=${found.decode_error} quota=${found.quota_notice} form=${form} empty="No messages." />
+    <div class="pages">
+      ${page.older && html`<button type="button" onClick=${() => turnTo({ before: page.older })}>Older</button>`}
+      ${page.newer && html`<button type="button" onClick=${() => turnTo({ from: page.newer })}>Newer</button>`}
+    </div>
+  `;
 }
 
 function broadcastText({ id, key, is_barrier: isBarrier, partitions }) {
@@ -229,7 +235,7 @@ function Rows({ name, messages, form, empty, undecoded, quota }) {
       <span>Partition</span><span>Offset</span><span title=${ZONE}>Time</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
     </div>
     <ol>
-      ${withBarriersOnce(messages).map(
+      ${messages.map(
         (message) => html`<li key=${`${message.partition ?? 0} ${message.place || message.tick}`}>
           <${Row} name=${name} message=${message} form=${form} />
         </li>`,
@@ -246,6 +252,8 @@ function lineOf(payload) {
   return typeof payload === "string" ? payload.slice(0, LINE).replace(/[ \t\r\n]+/g, " ") : payload.slice(0, LINE / 3);
 }
 
+const Tombstone = () => html`<span class="binary" title="In a compacted channel, this message deletes its key">tombstone</span>`;
+
 function Row({ name, message, form }) {
   const [isOpen, setOpen] = useState(false);
   const [key, letter] = [keyOf(message), letterOf(message)];
@@ -257,7 +265,7 @@ function Row({ name, message, form }) {
       <span>${key && html`<${Value} value=${key} />`}</span>
       <span>${message.type && html`<${Text} value=${message.type} />`}</span>
       <span>${bytes(message.size_bytes)}</span>
-      <span class="payload"><${Value} value=${lineOf(payloadOf(message, form))} gap=" " /></span>
+      <span class="payload">${message.is_tombstone ? html`<${Tombstone} />` : html`<${Value} value=${lineOf(payloadOf(message, form))} gap=" " />`}</span>
       ${message.broadcast && html`<span class="reason"><${Text} value=${broadcastText(message.broadcast)} /></span>`}
       ${letter && html`<span class="reason">Failed in <${Text} value=${letter.queue} />: <${Text} value=${letter.reason.replace(/\s+/g, " ")} /></span>`}
     </summary>

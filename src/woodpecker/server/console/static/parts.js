@@ -14,10 +14,12 @@ export const State = ({ kind, children }) =>
   html`<span class=${`state ${kind}`}><span class="dot" aria-hidden="true"></span>${children}</span>`;
 
 // What went wrong with what is shown; old answers stay on the page.
+// All polls of a page fail together if the member is away, so the style sheet shows only the first "away".
 export function Trouble({ state }) {
   if (!state.error) return null;
   const since = state.at ? ` The data below is from ${time(state.at)}.` : "";
-  return html`<p class="trouble" role="alert"><${Text} value=${state.error.message} />.${since}</p>`;
+  const isAway = state.error.code === "away" && "at" in state;
+  return html`<p class=${isAway ? "trouble away" : "trouble"} role="alert"><${Text} value=${state.error.message} />.${since}</p>`;
 }
 
 export function Command({ text }) {

@@ -3,6 +3,7 @@
 import { html, useRef } from "./vendor/htm-preact.js";
 import { change, path, useAction } from "./api.js";
 import { quoted } from "./letters.js";
+import { reported } from "./outcomes.js";
 import { Command, State, Text, Trouble } from "./parts.js";
 import { TYPED_VALUE, parameterOf } from "./values.js";
 
@@ -25,8 +26,10 @@ export function Send({ name, partitions, onSent }) {
   const sending = useAction(async ({ payload, key, partition }) => {
     const message = { ...parameterOf("payload", payload), ...(key && parameterOf("key", key)), partition: partition ? Number(partition) : null };
     tried.current = message;
-    const sent = await change(path("channels", name, "messages"), message);
-    onSent();
+    const element = dialog.current;
+    const changing = change(path("channels", name, "messages"), message);
+    const sent = await reported(element, `Send a message to ${name}`, changing, ({ partition: to }) => `sent to partition ${to}.`);
+    if (element.isConnected) onSent();
     return sent;
   });
   const submit = (event) => (event.preventDefault(), sending.run(Object.fromEntries(new FormData(event.target))));
