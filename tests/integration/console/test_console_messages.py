@@ -345,7 +345,7 @@ def test_a_search_since_a_time_goes_by_time_and_has_a_link(page: Page, service: 
     expect(rows).to_have_text([texts[35], *texts[350:]])
     expect(page.get_by_label("Payload contains")).to_have_value("t 35")
     page.go_back()
-    expect(rows).to_have_text(texts[:100])
+    expect(rows).to_have_text(texts[300:])
     expect(page.get_by_label("Payload contains")).to_have_value("")
 
 
