@@ -733,8 +733,18 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     ),
     (requests.DeleteChannel(name="orders", request="r2"), _DONE),
     (
+        requests.DeleteChannel(
+            name="orders",
+            request="r3",
+            unchanged_since=Position(7, 1, term=2),
+            origin=PartitionId(vcid=3, number=0, created_tick=5),
+            erase=True,
+        ),
+        _DONE,
+    ),
+    (
         requests.ListChannels(prefix="o", start_after="oa", limit=5, parts=True),
-        requests.Channels(channels=[_CHANNEL], announces_growth=True),
+        requests.Channels(channels=[_CHANNEL], announces_growth=True, feature_level=12),
     ),
     (
         requests.SyncCatalog(epoch=2, since=7, limit=64, confirm=True, missing=["new"]),

@@ -567,10 +567,22 @@ def delete(
         bool, typer.Option("--missing-ok", help="Succeed if the channel does not exist.")
     ] = False,
     if_number: IfNumber = None,
+    unchanged_since: Annotated[
+        str | None,
+        typer.Option(
+            metavar="BOOKMARK",
+            help="Delete it only if nothing was written since this bookmark of `channel bookmark`, "
+            "or this position. Otherwise the exit code is 6.",
+        ),
+    ] = None,
+    erase: Annotated[
+        bool, typer.Option("--erase", help="End only once the bytes have left the store.")
+    ] = False,
 ) -> None:
     """Delete a channel with all its messages, subscriptions and replicas' snapshots."""
     session: Session = ctx.obj
     session.writable()
+    since = ... if unchanged_since is None else unchanged_since
     holders: list[str] = []
     if confirming.can_ask() and not yes:
         from woodpecker.cli.channel.replicas import summary
@@ -586,7 +598,7 @@ def delete(
 
     async def work(client: StreamingClient) -> None:
         try:
-            await client.delete_channel(name, if_vcid=if_number)
+            await client.delete_channel(name, if_vcid=if_number, unchanged_since=since, erase=erase)
         except NotFound:
             if not missing_ok:
                 raise

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from types import EllipsisType
 from typing import Self
 
 from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
@@ -16,6 +17,7 @@ from woodpecker.errors import (
     Unconfirmed,
 )
 from woodpecker.log.rules.ids import check_name
+from woodpecker.streaming.client import deleting
 from woodpecker.streaming.client.broadcasts import send_broadcast
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.connection.calls import ask_coordinator
@@ -41,7 +43,6 @@ from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import (
     ChangeChannel,
     CreateChannel,
-    DeleteChannel,
     ListChannels,
 )
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -387,23 +388,34 @@ class StreamingClient:
         return await describe_replicas(self._env)
 
     async def delete_channel(
-        self, name: str, *, missing_ok: bool = False, if_vcid: int | None = None
+        self,
+        name: str,
+        *,
+        missing_ok: bool = False,
+        if_vcid: int | None = None,
+        unchanged_since: str | Position | EllipsisType = ...,
+        erase: bool = False,
     ) -> None:
         """Delete a channel with all its messages, transactions, subscriptions and snapshots.
 
-        ``if_vcid`` works as in ``alter_channel``.
-
+        Args:
+            name: The name of the channel.
+            missing_ok: Succeed if there is no such channel.
+            if_vcid: As in ``alter_channel``.
+            unchanged_since: Delete the channel only if nothing was written beyond this position or
+                bookmark. The channel must have one partition.
+            erase: Return only once the channel's bytes have left the store.
         Raises:
             NotFound: There is no such channel, and ``missing_ok`` is false.
+            Conflict: The channel has changed since ``unchanged_since``.
             InvalidRequest: The channel is protected.
             Unavailable: The service is unreachable.
             OutcomeUnknown: The channel may have been deleted. Repeat the call with
                 ``missing_ok=True``.
         """
         self._check()
-        request = DeleteChannel(name=name, request=self._env.runtime.token(), vcid=_vcid(if_vcid))
         try:
-            await ask_coordinator(self._env, request, f"delete channel {name!r}", changes=True)
+            await deleting.delete(self._env, name, _vcid(if_vcid), unchanged_since, erase=erase)
         except NotFound:
             if not missing_ok:
                 raise

@@ -1,4 +1,4 @@
-"""The coordinator's handlers for creating, finding, listing, changing and deleting channels."""
+"""The coordinator's handlers for creating, finding, listing and changing channels."""
 
 import asyncio
 import logging
@@ -17,12 +17,10 @@ from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.changing import (
     Changes,
-    is_partition,
-    no_channel,
-    other_channel,
 )
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
+from woodpecker.streaming.coordinator.deleting import Deletions
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.modes import Modes
 from woodpecker.streaming.coordinator.owners import Owners
@@ -38,11 +36,10 @@ from woodpecker.streaming.coordinator.restoring import Restores, given_up
 from woodpecker.streaming.coordinator.topic_notes import TopicNotes
 from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
 from woodpecker.streaming.core.backup.adoption import is_from_backup, partitions_of
-from woodpecker.streaming.core.channels.catalog import placeholder
 from woodpecker.streaming.core.channels.default_retention import following, without_mark
 from woodpecker.streaming.core.channels.inheritance import needs_cover
 from woodpecker.streaming.core.channels.modes import mode_of, with_mark
-from woodpecker.streaming.core.channels.protection import PROTECTED, check_deletable, is_protected
+from woodpecker.streaming.core.channels.protection import PROTECTED, is_protected
 from woodpecker.streaming.core.channels.topic_attributes import PREFIX, needs_repair, repaired
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.mirror.source import begins_mirrored
@@ -50,6 +47,7 @@ from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, Vc
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.metadata.catalog_copy import as_channel
+from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.requests import (
@@ -59,13 +57,9 @@ from woodpecker.streaming.requests import (
     Channel,
     Channels,
     CreateChannel,
-    DeleteChannel,
-    DeleteCursor,
     Done,
     ListChannels,
-    ListCursors,
     Locate,
-    Request,
     ScopeSubscription,
 )
 from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore, RestoreBegun
@@ -121,6 +115,7 @@ class ChannelManager:
         self._notes = ServiceNotes(context.records, context.stamps, context.runtime)
         self._unnoted: set[str] = set()  # topics whose protection may lack its note
         self._owners = owners
+        self._level = KnownLevel(context.records)
         limit = context.settings.vchannels_per_pchannel
         self.modes = Modes(context)
         self._placing = Placing(
@@ -133,12 +128,20 @@ class ChannelManager:
         self.catalog = ChannelCatalog(context, self._adopt)
         self._topic_notes = TopicNotes(context, self.catalog)
         self._jobs = Jobs(context.runtime, at_once=FINISH_AT_ONCE)
+        self.deletions = Deletions(
+            context,
+            owners,
+            self.catalog,
+            begin=self._unfinished.setdefault,
+            finish=self._finish,
+            append=self._append,
+        )
         self._partitions = Partitions(
             self.catalog,
             context.runtime,
             context.scheduler,
             self._made,
-            self._delete_partition,
+            self.deletions.delete_partition,
             self._placing.spread,
         )
         self._restores = Restores(context.records, self.catalog, maker, self._placing, self._finish)
@@ -168,10 +171,12 @@ class ChannelManager:
     async def locate(self, request: Locate) -> Channels:
         """Return those of the named channels that exist. Raises: Unavailable."""
         found = await self.catalog.find(request.names)
+        if not request.names:
+            await self._level.read()
         if not request.cached:
             await together(self._await_cover, [record for record in found if needs_cover(record)])
         channels = [self._described(record) for record in found]
-        return Channels(channels=channels, announces_growth=True)
+        return Channels(channels=channels, announces_growth=True, feature_level=self._level.known)
 
     async def _await_cover(self, record: VchannelRecord) -> None:
         """Complete the subscriptions of an earlier version's channel before a client uses them.
@@ -336,57 +341,6 @@ class ChannelManager:
                 await in_waves(delete, [topic, *partitions_of(topic)], CHANGED_AT_ONCE)
             raise
 
-    # --- deleting ---
-
-    async def delete(self, request: DeleteChannel) -> Done:
-        """Delete the channel. Deleting it again succeeds.
-
-        Raises:
-            Refused: NOT_FOUND. INVALID if it is protected. UNKNOWN if the deletion has begun and
-                will be finished.
-            Unavailable: nothing was done.
-        """
-        seen = await self.catalog.load(request.name)
-        if seen.record is not None and seen.record.state is Life.CREATING:
-            await self._finish(request.name, seen)
-            seen = await self.catalog.load(request.name)
-        if seen.record is None or seen.record == placeholder(request.name):
-            raise no_channel(request.name)
-        if seen.record.topic and seen.record.state is Life.ACTIVE:
-            raise is_partition(seen.record)
-        if request.request and seen.record.deletion == request.request:
-            # This is a repeat, so it must not delete a newer channel of the same name.
-            await self._finish(request.name, seen)
-            return Done()
-        if request.vcid not in (0, seen.record.vcid):
-            raise other_channel(seen.record, request.vcid)
-        await self._stamps.check(needs_bucket=False, may_delete=True)
-        await self._delete(seen.record, request.request, seen)
-        await self._stamps.stamp_if_possible()
-        return Done()
-
-    async def _delete(
-        self, record: VchannelRecord, deletion: str, seen: Seen[VchannelRecord] | None
-    ) -> None:
-        name, vcid = record.name, record.vcid
-
-        def decide(before: VchannelRecord | None) -> VchannelRecord:
-            if before is None or before.vcid != vcid or before.state is not Life.ACTIVE:
-                return before or VchannelRecord(
-                    name=name, vcid=vcid, pchannel="", state=Life.DELETED
-                )
-            check_deletable(name, before.attributes)
-            return replace(before, state=Life.DELETING, deletion=deletion)
-
-        self._unfinished[name] = None
-        stored = await self.catalog.change(name, decide, seen=seen)
-        await self._finish(name, Seen(record=stored.record, version=stored.version))
-
-    async def _delete_partition(self, record: VchannelRecord) -> None:
-        if record.state is Life.CREATING:
-            await self._finish(record.name, await self.catalog.load(record.name))
-        await self._delete(record, "", None)
-
     # --- changing ---
 
     async def change(self, request: ChangeChannel) -> Channel:
@@ -485,7 +439,7 @@ class ChannelManager:
         elif record is not None and record.state is Life.DELETING:
             if not record.topic:
                 await self._partitions.delete(record)
-            steps = [self._delete_in_log(record)]
+            steps = [self.deletions.delete_in_log(record)]
             if not record.topic:
                 steps.append(self._drop_snapshots(record.vcid))
             await together(lambda step: step, steps)
@@ -546,20 +500,6 @@ class ChannelManager:
 
         stored = await self.catalog.change(name, decide, seen=seen)
         return Seen(record=stored.record, version=stored.version)
-
-    async def _delete_in_log(self, record: VchannelRecord) -> None:
-        """Delete a channel in its log, and its cursors, so that they do not hold back retention."""
-        await self._append(record, "vc-delete")
-        pchannel, vcid = record.pchannel, record.vcid
-        listing = ListCursors(pchannel=pchannel, vcid=vcid)
-        try:
-            found = await self._owners.call(pchannel, partial(_same, listing))
-            for cursor in found.cursors:
-                deletion = DeleteCursor(pchannel=pchannel, vcid=vcid, cursor=cursor.cursor)
-                await self._owners.call(pchannel, partial(_same, deletion))
-        except Refused as error:
-            if error.refusal.kind not in (ErrorCode.GONE, ErrorCode.NOT_FOUND):
-                raise
 
     # --- recovery of interrupted operations ---
 
@@ -655,11 +595,6 @@ class _Vcids:
 def _more_vcids(count: int, before: Counters | None) -> Counters:
     before = before or Counters()
     return replace(before, next_vcid=before.next_vcid + count)
-
-
-def _same[Reply](request: Request[Reply], _term: int) -> Request[Reply]:
-    """Return ``request`` unchanged, for requests that do not depend on the term."""
-    return request
 
 
 def _check_retention(request: CreateChannel) -> None:

@@ -138,7 +138,7 @@ class CoordinatorTerm:
             requests.SyncCatalog: self._sync_catalog,
             requests.CreateChannel: self.channels.create,
             requests.ChangeChannel: self.channels.change,
-            requests.DeleteChannel: self.channels.delete,
+            requests.DeleteChannel: self.channels.deletions.delete,
             requests.ScopeSubscription: self.channels.scope,
             requests.AlignTicks: self.channels.align_ticks,
             AgreeOnKeys: self.channels.agree_on_keys,

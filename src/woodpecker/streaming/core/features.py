@@ -62,6 +62,8 @@ ORDERED_GROWTH = 12
 OWNERS = 12
 # An older leader would not answer what other partitions ask about its keys [C1425].
 MOVED_KEYS = 12
+# An older coordinator would ignore the condition of a deletion, and that it is to be erased.
+GUARDED_DELETIONS = 12
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

@@ -31,6 +31,24 @@ async def find_level(records: StreamRecords) -> int:
     return stored.record.level
 
 
+class KnownLevel:
+    """Remembers the store's level, which never falls.
+
+    Attributes:
+        known: the level as last read, or 0.
+    """
+
+    def __init__(self, records: StreamRecords) -> None:
+        self.known = 0
+        self._records = records
+
+    async def read(self) -> int:
+        """Return the level in force, without a request once it is the newest. Raises: Unavailable."""
+        if self.known < LEVEL:
+            self.known = max(await read_level(self._records), self.known)
+        return self.known
+
+
 async def require_served_level(records: StreamRecords) -> None:
     """Keep this version from changing a service that it cannot serve. It writes nothing.
 

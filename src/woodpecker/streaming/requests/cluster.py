@@ -11,6 +11,7 @@ from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.load_reports import HotPartition, PastRebalance
 from woodpecker.streaming.core.cluster.overload import Overload
 from woodpecker.streaming.core.memory import MemoryReport
+from woodpecker.streaming.core.values import PartitionId, Position
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.requests.base import Callers, Done, Request, Service, declare
 
@@ -123,11 +124,13 @@ class Channels:
     """Vchannels; ``more``: the listing goes on after the last one.
 
     ``announces_growth``: for ``Locate``, any further partitions will first cut those that exist [C960].
+    ``feature_level``: for ``Locate``, the store has at least this level. Older versions leave it 0.
     """
 
     channels: Sequence[Channel]
     more: bool = False
     announces_growth: bool = False
+    feature_level: int = 0
 
 
 @declare(Service.COORDINATOR, needs=Callers.MEMBERS)
@@ -210,6 +213,9 @@ class DeleteChannel(Request[Done]):
     name: str
     request: str
     vcid: int = 0  # unless it is 0, a channel with another vcid counts as missing
+    unchanged_since: Position | None = None  # it must have no message at or above this boundary
+    origin: PartitionId | None = None  # that of ``unchanged_since``
+    erase: bool = False
 
 
 @declare(Service.COORDINATOR, needs=Action.SEE)

@@ -188,14 +188,16 @@ class Channel(_message.Message):
     def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., state: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ..., own_log: bool = ..., settings_withheld: bool = ..., first_epoch: _Optional[int] = ..., first_partitions: _Optional[int] = ...) -> None: ...
 
 class Channels(_message.Message):
-    __slots__ = ("channels", "more", "announces_growth")
+    __slots__ = ("channels", "more", "announces_growth", "feature_level")
     CHANNELS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     ANNOUNCES_GROWTH_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     channels: _containers.RepeatedCompositeFieldContainer[Channel]
     more: bool
     announces_growth: bool
-    def __init__(self, channels: _Optional[_Iterable[_Union[Channel, _Mapping]]] = ..., more: bool = ..., announces_growth: bool = ...) -> None: ...
+    feature_level: int
+    def __init__(self, channels: _Optional[_Iterable[_Union[Channel, _Mapping]]] = ..., more: bool = ..., announces_growth: bool = ..., feature_level: _Optional[int] = ...) -> None: ...
 
 class SyncCatalogRequest(_message.Message):
     __slots__ = ("epoch", "since", "limit", "confirm", "missing")
@@ -338,14 +340,20 @@ class FinishRestoreRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., partitions: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., retention_age_s: _Optional[int] = ..., own_log: bool = ..., covered: _Optional[int] = ..., single_subscriptions: _Optional[_Iterable[str]] = ..., first_partitions: _Optional[int] = ...) -> None: ...
 
 class DeleteChannelRequest(_message.Message):
-    __slots__ = ("name", "request", "vcid")
+    __slots__ = ("name", "request", "vcid", "unchanged_since", "origin", "erase")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
+    UNCHANGED_SINCE_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    ERASE_FIELD_NUMBER: _ClassVar[int]
     name: str
     request: str
     vcid: int
-    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
+    unchanged_since: _values_pb2.Position
+    origin: _values_pb2.PartitionId
+    erase: bool
+    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., vcid: _Optional[int] = ..., unchanged_since: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., origin: _Optional[_Union[_values_pb2.PartitionId, _Mapping]] = ..., erase: bool = ...) -> None: ...
 
 class ListChannelsRequest(_message.Message):
     __slots__ = ("prefix", "start_after", "limit", "parts")

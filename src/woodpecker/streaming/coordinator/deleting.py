@@ -1,0 +1,120 @@
+"""Decides and carries out the deletion of channels."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+
+from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.coordinator.changing import is_partition, no_channel, other_channel
+from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.coordinator.owners import Owners
+from woodpecker.streaming.core.channels.catalog import placeholder
+from woodpecker.streaming.core.channels.protection import check_deletable
+from woodpecker.streaming.core.records import Life, VchannelRecord
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.metadata.store import Seen
+from woodpecker.streaming.requests import DeleteChannel, DeleteCursor, Done, ListCursors, Request
+
+
+class Deletions:
+    """Handles the deletions of one coordinator. Use it on one event loop.
+
+    Args:
+        begin: notes that the channel of this name may be left between two steps.
+        finish: carries out the remaining steps of a channel's creation or deletion.
+        append: appends a record of this kind to a channel's log.
+    """
+
+    def __init__(
+        self,
+        context: CoordinatorContext,
+        owners: Owners,
+        catalog: ChannelCatalog,
+        *,
+        begin: Callable[[str], None],
+        finish: Callable[[str, Seen[VchannelRecord]], Awaitable[object]],
+        append: Callable[[VchannelRecord, str], Awaitable[None]],
+    ) -> None:
+        self._stamps = context.stamps
+        self._owners = owners
+        self._catalog = catalog
+        self._begin = begin
+        self._finish = finish
+        self._append = append
+
+    async def delete(self, request: DeleteChannel) -> Done:
+        """Delete the channel. Deleting it again succeeds.
+
+        Raises:
+            Refused: NOT_FOUND. INVALID if it is protected. UNKNOWN if the deletion has begun and
+                will be finished.
+            Unavailable: nothing was done.
+        """
+        seen = await self._catalog.load(request.name)
+        if seen.record is not None and seen.record.state is Life.CREATING:
+            await self._finish(request.name, seen)
+            seen = await self._catalog.load(request.name)
+        if seen.record is None or seen.record == placeholder(request.name):
+            raise no_channel(request.name)
+        if seen.record.topic and seen.record.state is Life.ACTIVE:
+            raise is_partition(seen.record)
+        if request.request and seen.record.deletion == request.request:
+            # This is a repeat, so it must not delete a newer channel of the same name.
+            await self._finish(request.name, seen)
+            return Done()
+        if request.vcid not in (0, seen.record.vcid):
+            raise other_channel(seen.record, request.vcid)
+        await self._stamps.check(needs_bucket=False, may_delete=True)
+        if request.erase:
+            raise _not_offered("erase")
+        if request.unchanged_since is not None:
+            raise _not_offered("unchanged_since")
+        await self._delete(seen.record, request.request, seen)
+        await self._stamps.stamp_if_possible()
+        return Done()
+
+    async def _delete(
+        self, record: VchannelRecord, deletion: str, seen: Seen[VchannelRecord] | None
+    ) -> None:
+        name, vcid = record.name, record.vcid
+
+        def decide(before: VchannelRecord | None) -> VchannelRecord:
+            if before is None or before.vcid != vcid or before.state is not Life.ACTIVE:
+                return before or VchannelRecord(
+                    name=name, vcid=vcid, pchannel="", state=Life.DELETED
+                )
+            check_deletable(name, before.attributes)
+            return replace(before, state=Life.DELETING, deletion=deletion)
+
+        self._begin(name)
+        stored = await self._catalog.change(name, decide, seen=seen)
+        await self._finish(name, Seen(record=stored.record, version=stored.version))
+
+    async def delete_partition(self, record: VchannelRecord) -> None:
+        if record.state is Life.CREATING:
+            await self._finish(record.name, await self._catalog.load(record.name))
+        await self._delete(record, "", None)
+
+    async def delete_in_log(self, record: VchannelRecord) -> None:
+        """Delete a channel in its log, and its cursors, so that they do not hold back retention."""
+        await self._append(record, "vc-delete")
+        pchannel, vcid = record.pchannel, record.vcid
+        listing = ListCursors(pchannel=pchannel, vcid=vcid)
+        try:
+            found = await self._owners.call(pchannel, partial(_same, listing))
+            for cursor in found.cursors:
+                deletion = DeleteCursor(pchannel=pchannel, vcid=vcid, cursor=cursor.cursor)
+                await self._owners.call(pchannel, partial(_same, deletion))
+        except Refused as error:
+            if error.refusal.kind not in (ErrorCode.GONE, ErrorCode.NOT_FOUND):
+                raise
+
+
+def _same[Reply](request: Request[Reply], _term: int) -> Request[Reply]:
+    """Return ``request`` unchanged, for requests that do not depend on the term."""
+    return request
+
+
+def _not_offered(option: str) -> Refused:
+    text = f"this version cannot delete a channel with {option}: leave it out"
+    return Refused(Refusal(kind=ErrorCode.INVALID, message=text))
