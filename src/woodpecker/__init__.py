@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from woodpecker.errors import (
         Aborted,
         AlreadyExists,
+        ChannelFinished,
         Closed,
         Conflict,
         Corrupt,
@@ -52,6 +53,7 @@ __all__ = [
     "AlreadyExists",
     "Batch",
     "Boundary",
+    "ChannelFinished",
     "Client",
     "Closed",
     "Conflict",

@@ -137,6 +137,13 @@ class LogEnded(NotWritten):
     retryable = False
 
 
+class ChannelFinished(NotWritten):
+    """The channel was finished with ``Channel.finish`` and accepts no more messages."""
+
+    code = "channel_finished"
+    retryable = False
+
+
 class OutOfRange(WoodpeckerError):
     """The position cannot be read, because it was removed or has not been written yet.
 
@@ -205,6 +212,7 @@ ALL_ERRORS: tuple[type[WoodpeckerError], ...] = (
     ProducerExpired,
     Fenced,
     LogEnded,
+    ChannelFinished,
     OutOfRange,
     Unavailable,
     Corrupt,

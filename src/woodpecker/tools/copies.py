@@ -125,6 +125,7 @@ _MESSAGES = (
         {"Fold": "mirrors promotions promoted_copies"},
         (_KEPT, _KEPT, _dropped("The copy has those of its own source."), _KEPT),
     ),
+    Part("That a channel is finished", {"Fold": "finished"}, (_KEPT, _KEPT, _KEPT, _KEPT)),
     Part(
         "What conditional writes rely on",
         {"Fold": "key_guards write_ends writes_from"},

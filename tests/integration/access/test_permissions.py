@@ -49,6 +49,7 @@ from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
+from woodpecker.streaming.requests.finishing import FinishPartition
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
 from woodpecker.streaming.requests.keys import AgreeOnKeys, GuardPartition, GuardStep
 from woodpecker.streaming.requests.modes import CheckMode
@@ -388,6 +389,7 @@ GRPC = {
             of_channel(GuardPartition, step=GuardStep.CHECK, topic=TOPIC, number=0, partitions=1)
         ),
     ),
+    "FinishPartition": (NO_USER, unary(of_channel(FinishPartition))),
     "AgreeOnKeys": (NO_USER, fixed(AgreeOnKeys(name=TOPIC, vcid=1, partitions=1))),
     "ListHolds": (NO_USER, unary(of_channel(holds.ListHolds))),
     "SetHold": (NO_USER, unary(of_channel(holds.SetHold, replica="r", is_whole=True, seen=0))),

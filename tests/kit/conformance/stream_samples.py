@@ -42,6 +42,7 @@ from woodpecker.streaming.requests.backup import (
     RestoreShareGroup,
 )
 from woodpecker.streaming.requests.broadcasts import BroadcastChecked, CheckBroadcast, SendBroadcast
+from woodpecker.streaming.requests.finishing import FinishPartition
 from woodpecker.streaming.requests.groups import (
     ConfigureShareGroup,
     GroupOffsets,
@@ -609,6 +610,12 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (
         GuardPartition(
             pchannel="p0", vcid=7, step=GuardStep.GUARD_AND_CHECK, topic="t", number=1, partitions=4
+        ),
+        requests.Done(),
+    ),
+    (
+        FinishPartition(
+            pchannel="p0", vcid=7, unchanged_since=Position(9, 1), origin=PartitionId(7, 0, 5)
         ),
         requests.Done(),
     ),

@@ -52,7 +52,8 @@ NATIVE = {
     **dict.fromkeys(
         _listed(
             """AgreeOnKeys, AppendControl, Assign, BeginRestore, ChangeQueue, ConfigureShareGroup,
-            CreateQueue, FindTxn, FinishRestore, GuardPartition, PauseLog, PromotePartitions,
+            CreateQueue, FindTxn, FinishPartition, FinishRestore,
+            GuardPartition, PauseLog, PromotePartitions,
             Release, RestoreGroup, RestoreShareGroup, RevertPartitions, Roll, SetDefaultRetention,
             SetHold, SplitLog, WriteTxnMarkers"""
         ),

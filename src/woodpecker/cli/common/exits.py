@@ -23,6 +23,7 @@ CODES = {
     "conflict": 6,
     "fenced": 7,
     "log_ended": 8,
+    "channel_finished": 8,
     "not_written": 9,
     "overloaded": 10,
     "outcome_unknown": 11,

@@ -103,6 +103,7 @@ class _Fold(msgspec.Struct, array_like=True):
     owners: list[msgspec.Raw] = []
     group_owners: list[msgspec.Raw] = []
     key_guards: list[msgspec.Raw] = []
+    finished: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -136,6 +137,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "releases": msgspec.msgpack.Decoder(tuple[int, int]).decode,
     "owners": msgspec.msgpack.Decoder(tuple[tuple[int, str], str]).decode,
     "key_guards": msgspec.msgpack.Decoder(tuple[int, KeyGuard]).decode,
+    "finished": msgspec.msgpack.Decoder(tuple[int, int]).decode,
     "group_owners": msgspec.msgpack.Decoder(tuple[str, str]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
@@ -243,7 +245,7 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
 
 
 def _format_of(fold: Fold) -> int:
-    if fold.owners or fold.group_owners or fold.key_guards:
+    if fold.owners or fold.group_owners or fold.key_guards or fold.finished:
         return 9
     if any(row.redriven for row in fold.queues.values()):
         return 9

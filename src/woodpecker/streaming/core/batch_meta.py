@@ -14,6 +14,7 @@ from woodpecker.streaming.core.groups.share import ShareRecord
 from woodpecker.streaming.core.queues.records import QueueRecord
 from woodpecker.streaming.core.splits.records import Cede, SharedBytes
 from woodpecker.streaming.core.subscriptions.records import SubscriptionRecord
+from woodpecker.streaming.core.tables.finishes import Finish
 from woodpecker.streaming.core.tables.holds import ChangeHold
 from woodpecker.streaming.core.tables.key_guards import GuardKeys
 from woodpecker.streaming.core.tables.owners import SetOwner
@@ -279,6 +280,7 @@ Body = (
     | ChangeHold
     | SetOwner
     | GuardKeys
+    | Finish
     | Cede
     | SharedBytes
 )  # fmt: skip

@@ -22,7 +22,8 @@
 11     added partitions cut every partition; conditional writes; the holds and snapshots of replicas
 12     a redrive reopens the originals of dead letters; channels grow under idle ordered queues;
        partitions with conditional writes take only their own keys; compaction follows moved keys;
-       subscriptions, queues, groups and replicas have owners; the permissions ``use`` and ``save``
+       subscriptions, queues, groups and replicas have owners; the permissions ``use`` and ``save``;
+       finished channels
 =====  =======================================================================================
 
 A new store begins at the newest level, and the level is never lowered. This version serves stores from
@@ -64,6 +65,8 @@ OWNERS = 12
 MOVED_KEYS = 12
 # An older coordinator would ignore the condition of a deletion, and that it is to be erased.
 GUARDED_DELETIONS = 12
+# An older leader could not read the record that finishes a channel.
+FINISHES = 12
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

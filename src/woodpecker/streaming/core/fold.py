@@ -68,6 +68,7 @@ from woodpecker.streaming.core.tables.channels import (
     Vchannel,
     WriteEndTable,
 )
+from woodpecker.streaming.core.tables.finishes import Finish, FinishTable
 from woodpecker.streaming.core.tables.groups import ConsumerGroupTable, GroupTable, ShareGroupTable
 from woodpecker.streaming.core.tables.holds import ChangeHold, HoldTable, ReleaseTable
 from woodpecker.streaming.core.tables.kafka_producers import KafkaProducerTable
@@ -171,6 +172,7 @@ class Fold:
     owners: OwnerTable = field(default_factory=OwnerTable)
     group_owners: GroupOwnerTable = field(default_factory=GroupOwnerTable)
     key_guards: KeyGuardTable = field(default_factory=KeyGuardTable)
+    finished: FinishTable = field(default_factory=FinishTable)
 
     @property
     def low(self) -> int:
@@ -285,6 +287,8 @@ class Fold:
             self.sessions.add_conflicts(body)
         elif isinstance(body, GuardKeys) and vcid in self.vchannels:
             self.key_guards.apply(vcid, body, meta.seq)
+        elif isinstance(body, Finish) and vcid in self.vchannels:
+            self.finished[vcid] = meta.seq
         else:
             self._apply_control(meta, body, vcid)
 
@@ -397,6 +401,8 @@ class Fold:
                 self.closed_txns.add((vcid, body.producer), closed, self.limits)
                 if txn is not None and not body.is_commit:
                     self.aborted_txns.add(vcid, txn, meta)
+                if vcid in self.finished:
+                    self.finished[vcid] = meta.seq
             case txn_records.TxnOffsets():
                 self.open_txns.add_write(body.group, meta, body)
                 self.pending_offsets.add(body)
@@ -454,6 +460,7 @@ class Fold:
         self.starts.pop(vcid, None)
         self.growths.pop(vcid, None)
         self.write_ends.pop(vcid, None)
+        self.finished.pop(vcid, None)
         self.key_guards.pop(vcid, None)
         self.mirrors.pop(vcid, None)
         self.promotions.pop(vcid, None)

@@ -13,6 +13,7 @@ SERVER_BUG = "server bug"  # the ``Refusal.reason`` when a batch fails the check
 GROWN = "grown"  # a reason of INVALID, which sets ``actual`` to the new number of partitions
 CONDITIONAL = "conditional"  # a reason of INVALID and DENIED: only the conditions are at fault
 STRAY_KEY = "stray key"  # a reason of INVALID, which sets ``actual`` to the number of partitions
+FINISHED = "finished"  # a reason of INVALID and ABORTED: the channel takes no more messages
 FOREIGN = "foreign position"  # a reason of INVALID, which also sets ``earliest``
 MEMBERS_ONLY = "members only"  # a reason of DENIED: the request needs a member's signature
 CUT_OFF = "cut off"  # a reason of OUT_OF_RANGE: the position is not in this log's history

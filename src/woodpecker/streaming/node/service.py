@@ -88,6 +88,7 @@ from woodpecker.streaming.node.unary_requests import (
     pause_log,
     roll,
 )
+from woodpecker.streaming.node.write.finishing import finish_partition
 from woodpecker.streaming.node.write.frame_memory import FrameReservation
 from woodpecker.streaming.node.write.key_checks import guard_partition
 from woodpecker.streaming.node.write.key_tables import KeyMemory
@@ -97,6 +98,7 @@ from woodpecker.streaming.reachability import LinkProbe
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, RestoreShareGroup
 from woodpecker.streaming.requests.base import members_only
+from woodpecker.streaming.requests.finishing import FinishPartition
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
 from woodpecker.streaming.requests.holds import CheckPositions, ListHolds, SetHold
 from woodpecker.streaming.requests.keys import GuardPartition
@@ -124,6 +126,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     ListHolds: list_holds,
     SetHold: set_hold,
     ConfigureShareGroup: configure_share_group,
+    FinishPartition: finish_partition,
     GetErasure: report_erasure,
     GuardPartition: guard_partition,
     ListMovedKeys: list_moved_keys,

@@ -672,6 +672,18 @@ class GuardPartitionRequest(_message.Message):
     partitions: int
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., step: _Optional[_Union[GuardStep, str]] = ..., topic: _Optional[str] = ..., number: _Optional[int] = ..., partitions: _Optional[int] = ...) -> None: ...
 
+class FinishPartitionRequest(_message.Message):
+    __slots__ = ("pchannel", "vcid", "unchanged_since", "origin")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    UNCHANGED_SINCE_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    vcid: int
+    unchanged_since: _values_pb2.Position
+    origin: _values_pb2.PartitionId
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., unchanged_since: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., origin: _Optional[_Union[_values_pb2.PartitionId, _Mapping]] = ...) -> None: ...
+
 class GetErasureRequest(_message.Message):
     __slots__ = ("pchannel", "vcids")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]

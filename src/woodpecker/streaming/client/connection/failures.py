@@ -5,6 +5,7 @@ import re
 from woodpecker.errors import (
     Aborted,
     AlreadyExists,
+    ChannelFinished,
     Conflict,
     Corrupt,
     Fenced,
@@ -19,7 +20,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.streaming.core.access.quotas import QUOTA
-from woodpecker.streaming.core.refusals import CUT_OFF, FOREIGN, ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import CUT_OFF, FINISHED, FOREIGN, ErrorCode, Refusal
 
 _CONSUMER_WORDS = re.compile(r"^(consuming: )?(channel '[^']*': )?|(; |: con(tinue|nect) ).*")
 # Somebody else may do it.
@@ -51,6 +52,8 @@ def as_error(refusal: Refusal, what: str) -> WoodpeckerError:
     text = f"{what}: {refusal.message}"
     if refusal.reason == QUOTA:
         return Overloaded(text)
+    if refusal.reason == FINISHED:
+        return ChannelFinished(text)
     if refusal.reason == FOREIGN and refusal.actual < 0:
         return ForeignPosition(text, earliest=refusal.earliest)
     match refusal.kind:

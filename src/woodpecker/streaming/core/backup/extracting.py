@@ -157,6 +157,8 @@ def add_partition(
     # The record may be older than a growth that the logs show.
     if cuts := tuple(cut for cut in source.growths.of(old) if cut.count <= topic.partitions):
         fold.growths[vcid] = cuts
+    if old in source.finished:
+        fold.finished[vcid] = fold.next_seq - 1
     if old in source.key_guards:
         # The number of partitions may differ from the guard's, so they must agree again [C1239].
         fold.key_guards[vcid] = KeyGuard(index, topic.partitions, fold.next_seq)

@@ -136,6 +136,9 @@ def marker_for(
     # A mirror has refused all writes, and a marker would take one of its source's offsets [C190].
     if target not in fold.offsets or target in fold.mirrors:
         return None
+    # Nothing follows the end of a finished channel [C1801].
+    if txn is None and target in fold.finished:
+        return None
     return Marker(
         producer=producer,
         number=number,

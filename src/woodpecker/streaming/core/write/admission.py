@@ -23,7 +23,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import NO_TXN, BatchMeta, Body, Data, StreamColumn
 from woodpecker.streaming.core.channels import growth
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.refusals import TABLE_FULL, ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import FINISHED, TABLE_FULL, ErrorCode, Refusal
 from woodpecker.streaming.core.tables.producers import Result, Session
 from woodpecker.streaming.core.tables.transactions import Txn
 from woodpecker.streaming.core.write.producer_names import name_of, namesake_of
@@ -269,10 +269,18 @@ def read_only(name: str, action: str = "write to") -> Refusal:
     )
 
 
+def finished(name: str, what: str = "takes no more messages") -> Refusal:
+    """Return the refusal for a write to a finished channel, which is final."""
+    text = f"channel {name!r} is finished and {what}: use another channel"
+    return Refusal(kind=ErrorCode.INVALID, message=text, reason=FINISHED)
+
+
 def write_refusal(fold: Fold, vcid: int) -> Refusal | None:
-    """Return a refusal if a channel does not exist, or only copiers may write to it [C190]."""
+    """Return a refusal if a channel is missing, finished [C1800] or only for copiers [C190]."""
     if vcid not in fold.vchannels:
         return absent(fold, vcid)
+    if vcid in fold.finished:
+        return finished(fold.vchannels[vcid].name)
     return read_only(fold.vchannels[vcid].name) if vcid in fold.mirrors else None
 
 

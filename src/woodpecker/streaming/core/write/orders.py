@@ -31,6 +31,7 @@ from woodpecker.streaming.core.write.admission import (
     Refuse,
     absent,
     ceded,
+    finished,
     gone,
     open_txn,
     replaced_text,
@@ -219,6 +220,9 @@ def judge_grow(fold: Fold, vcid: int, count: int) -> Write | Written | Refuse:
     """Judge an order to add partitions. A delayed order must not undo a later one [C960]."""
     if vcid not in fold.vchannels:
         return Refuse(refusal=absent(fold, vcid), rests_on=fold.next_seq)
+    if vcid in fold.finished:
+        refusal = finished(fold.vchannels[vcid].name, "cannot get more partitions")
+        return Refuse(refusal=refusal, rests_on=fold.next_seq)
     if last_count(fold.growths.of(vcid)) >= count:
         return _written(fold, RecordPosition(seq=-1))
     return Write(body=Grow(count=count), vcid=vcid)
