@@ -263,6 +263,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.replica_node }} of replica {{ $labels.replica }} has failed or is stuck on {{ $labels.topic }}"
+      - alert: WoodpeckerReplicaNodeVanished
+        expr: max by (job, topic, replica, partition) (woodpecker_replica_vanished_nodes) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node of replica {{ $labels.replica }} of {{ $labels.topic }} has vanished"
+      - alert: WoodpeckerReplicaStopped
+        expr: max by (job, topic, replica, partition) (woodpecker_replica_lag_seconds{replica_node=""}) > 300
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.replica }} has no node, and falls behind {{ $labels.topic }}"
       - alert: WoodpeckerReplicaSnapshotsFail
         expr: max by (job, topic, replica, partition) (woodpecker_replica_snapshot_faults) > 0
         for: 15m

@@ -44,14 +44,21 @@ GAUGES = {
         "nodes that cannot save, damaged snapshots, and failures to remove old ones",
         _REPLICA,
     ),
-    "replica_lag_messages": ("messages beyond the last report of a replica's node", _NODE),
-    "replica_lag_seconds": ("age of the oldest message beyond the last report of a node", _NODE),
+    "replica_lag_messages": (
+        "messages beyond a node's last report, or else the newest snapshot",
+        _NODE,
+    ),
+    "replica_lag_seconds": (
+        "age of the oldest message that a node or a stopped replica lacks",
+        _NODE,
+    ),
     "replica_stuck_seconds": (
         "time for which a node has failed or been behind without cause",
         _NODE,
     ),
     "replica_snapshot_age_seconds": ("age of a snapshot; the newest has rank 0", _SNAPSHOT),
     "replica_snapshot_size_bytes": ("size of the state in a snapshot", _SNAPSHOT),
+    "replica_vanished_nodes": ("nodes that fell silent without closing or a successor", _REPLICA),
 }
 # These are in the order of ``Totals``.
 COUNTERS = {
@@ -83,6 +90,7 @@ class NamedCollector(Collector):
             meters.replicas.stuck,
             meters.replicas.snapshot_ages,
             meters.replicas.snapshot_sizes,
+            meters.replicas.vanished,
         )
         self._gauges = [(board.current(), board.named) for board in boards]
         self._totals = meters.topics.totals

@@ -426,6 +426,15 @@ class RetentionHolder:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class BlockedLetters:
+    """The dead letters that a queue cannot send from the partitions in one log."""
+
+    channel: str = ""
+    queue: str = ""
+    letters: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class PchannelStatus:
     """What a node does with one pchannel. ``state``: core/cluster/owner.py's names."""
 
@@ -458,6 +467,7 @@ class PchannelStatus:
     unadopted: int = 0  # the subscriptions that still hold messages for replicas of 0.6.0
     passed_replicas: Sequence[int] = ()  # the first vcids that lack messages which a replica holds
     with_dead_letters: Sequence[str] = ()  # a partition of each of the first few such channels
+    blocked_letters: Sequence[BlockedLetters] = ()  # of the few queues that have the most
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

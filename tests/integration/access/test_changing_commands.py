@@ -29,6 +29,9 @@ ROUTES = {
     "/channels/{name}/subscriptions/{subscription}/reset: a queue": (
         "/channels/{topic}/subscriptions/{name}.queue/reset?to=latest"
     ),
+    "/channels/{name}/subscriptions/{subscription}/redrive": (
+        "/channels/{topic}/subscriptions/{name}.queue/redrive?"
+    ),
     "/groups/{name}/reset": "/groups/{name}/reset?topic={topic}&to=latest",
     "/members/{name}/drain": "/members/standalone/drain?",
 }
@@ -81,6 +84,17 @@ async def a_scene(service):
     return {"topic": topic, "name": name, "new": f"{topic}.new", "kafka": service.kafka_address}
 
 
+async def leave_a_letter(service, scene):
+    async with service.client() as client:
+        channel, queue = await client.open_channel(scene["topic"]), f"{scene['name']}.queue"
+        await client.create_channel(scene["new"])
+        async with channel.subscribe(queue, shared=True, dead_letters=scene["new"]) as jobs:
+            await jobs.reject(await anext(jobs))
+        async with asyncio.timeout(30):
+            while not (await channel.describe_queue(queue)).dead:
+                await asyncio.sleep(0.05)
+
+
 async def state(service, scene):
     async with service.client() as client, service.kafka("auditor") as broker:
         names = [name for name in await client.list_channels() if name.startswith(scene["topic"])]
@@ -108,6 +122,8 @@ def test_every_row_is_tried():
 @pytest.mark.parametrize("row", table.CONSOLE)
 async def test_the_console_changes_something_only_for_the_users_of_its_row(service, row):
     scene, allowed = await a_scene(service), table.allowed(table.CONSOLE[row]) & USERS.keys()
+    if row.endswith("redrive"):
+        await leave_a_letter(service, scene)
     path, before = ROUTES[row].format(**scene), await state(service, scene)
     body = {"payload": "x"} if row.endswith("messages") else None
     if body is None:

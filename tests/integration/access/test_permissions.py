@@ -89,6 +89,8 @@ async def service(tmp_path_factory):
             for name in ("mail", "pay.mail"):
                 async with (await client.open_channel(TOPIC)).subscribe(name):
                     pass
+            async with (await client.create_channel("pay.jobs")).subscribe("pay.pdf", shared=True):
+                pass
         await secured.cli("log", "create", "application")
         (secured.channel,) = (await call(secured, "auditor", locate(TOPIC))).channels
         yield secured
@@ -950,6 +952,11 @@ HTTP = {
         NO_USER,
         change(f"{CHANNEL}/subscriptions/mail/reset?to=latest"),
     ),
+    "/channels/{name}/subscriptions/{subscription}/redrive": (
+        READ,
+        http("/channels/pay.jobs/subscriptions/pay.pdf/redrive", "POST"),
+    ),
+    "/channels/{name}/redrives": (READ, http(f"{CHANNEL}/redrives")),
     "/channels/{name}/create": (MANAGE, change("/channels/pay.unborn/create?partitions=1")),
     "/channels/{name}/retention": (MANAGE, change(f"{CHANNEL}/retention?age=1d")),
     "/channels/{name}/delete": (MANAGE, change(f"{CHANNEL}/delete?")),

@@ -68,7 +68,7 @@ async def test_every_route_answers_as_documented(service):
     paths = [
         "/overview", "/members", "/groups", "/channels", "/channels/orders", "/channels/orders/messages",
         "/channels/hostile/messages", "/channels/orders/subscriptions", "/logs",
-        "/channels/orders/replicas",
+        "/channels/orders/replicas", "/channels/orders/redrives",
         "/logs/stream.p0", "/logs/stream.p0/entries", "/transactions", "/history",
         "/channels/orders/partitions", "/users", "/session",
     ]  # fmt: skip

@@ -477,7 +477,7 @@ def test_a_group_of_kafkas_consumers_is_reset_in_a_topic(
         dialog = page.get_by_role("dialog")
         dialog.get_by_label("New position").fill("latest")
         page.keyboard.press("Enter")
-        expect(dialog).to_contain_text("redeliver 0 messages and skip 30", timeout=20_000)
+        expect(dialog).to_contain_text("redeliver 0 offsets and skip 30", timeout=20_000)
         expect(dialog).to_contain_text("woodpecker group reset billing orders latest")
         dialog.get_by_label("to confirm").fill("billing")
         dialog.get_by_role("button", name="Reset", exact=True).click()

@@ -166,6 +166,8 @@ FIRING = [
     ("SubscriptionLagGrows", {subscription(name): rising(200, 20, 60) for name in "ab"}),
     ("SubscriptionHoldsData", {on(name, "subscription_held_bytes", subscription="s", topic="t"): between(20, 60, 600_000_000) for name in "ab"}),
     ("ReplicaNodeStuck", {STUCK: rising(60, 20, 60)}),
+    ("ReplicaNodeVanished", {of_replica("a", "vanished_nodes"): between(20, 60, 1)}),
+    ("ReplicaStopped", {of_replica("a", "lag_seconds"): rising(60, 20, 60)}),
     ("ReplicaSnapshotsFail", {FAULTS: between(20, 60, 1)}),
     ("ReplicaSnapshotsFail", {FAULTS: away(40, 121, 1), of_replica("b", "snapshot_faults"): between(40, 60, 1)}),
     ("TransactionStaysOpen", {on("a", "kafka_txn_oldest_ms", pchannel="p0"): rising(60_000, 20, 60)}),

@@ -13,7 +13,9 @@ from tests.unit.server.test_named_metrics import a_cluster
 import woodpecker as wp
 from woodpecker.server.findings.replicas import find_replica_needs
 from woodpecker.server.page_names import metrics_without_names
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.meters.board import OTHERS
+from woodpecker.streaming.requests import replicas as requests
 from woodpecker.testing.virtual import on_virtual_time
 
 MINUTES, MENDED_AT = 21, 19
@@ -152,3 +154,45 @@ async def test_the_series_are_bounded_counted_once_and_hidden_from_strangers():
         (node,) = (await channel.replicas())[0].nodes
         hidden = metrics_without_names(page.encode(), b"key").decode()
         assert all(name in page and name not in hidden for name in ("tenant", "secret", node.name))
+
+
+@on_virtual_time
+async def test_a_node_is_missed_until_another_starts_and_a_stopped_replica_lags():
+    async def report(name, session, state=requests.FOLLOWING):
+        ref = requests.ReplicaRef(channel="rows", name=name)
+        one = requests.ReplicaReport(replica=ref, session=session, node=session, state=state)
+        await ask_coordinator(env, requests.ReportReplicas(reports=[one]), "report")
+
+    async def vanished():
+        return {one.name: one.vanished for one in await channel.replicas() if one.vanished}
+
+    async with a_cluster(**SETTINGS) as cluster:
+        channel, env = await cluster.fill("rows", 1), cluster.client.environment
+        async with AsyncExitStack() as stack:
+            for name in ("closed", "killed", "restarted", "deleted"):
+                await (await Tally().open(stack, channel, name)).snapshot()
+        async with channel.producer() as producer:
+            await producer.send_many([b"x"] * 50)
+        for name in ("killed", "restarted", "deleted", "unsaved"):
+            await report(name, "first")
+        await asyncio.sleep(10)
+        await report("restarted", "second")
+        await report("restarted", "second", requests.CLOSED)
+        await channel.delete_replica("deleted", force=True)
+        assert await find_replica_needs(env) == []
+        await asyncio.sleep(100)
+        assert await vanished() == {"killed": ("first",), "unsaved": ("first",)}
+        assert cluster.now("replica_vanished_nodes", "replica")["killed"] == 1
+        assert cluster.now("replica_lag_messages", "replica")["closed"] == 50
+        assert [need.level for need in await find_replica_needs(env)] == ["problem"] * 2
+        for name in ("killed", "unsaved"):
+            await report(name, "second")
+            await report(name, "second", requests.CLOSED)
+        assert await vanished() == {}
+        async with channel.producer() as producer:
+            await producer.send(b"x")
+        await asyncio.sleep(200)
+        needs = await find_replica_needs(env)
+        assert [need.level for need in needs] == ["notice"] * 3
+        assert "closed of rows has no node, and is 51 messages and 5 min behind" in needs[0].text
+        assert cluster.now("replica_lag_seconds", "replica")["closed"] > 270

@@ -64,6 +64,7 @@ _SNAPSHOT = asked.SnapshotInfo(
 _INFO = asked.ReplicaInfo(
     channel="rows", name="search", partition=0, is_registered=True, keep=_KEEP, stored_bytes=302,
     snapshots=[_SNAPSHOT], nodes=[_NODE, asked.ReplicaNodeInfo(node="new")], problem="no leader",
+    lag_messages=0, lag_ms=4, vanished=["host:2"],
 )  # fmt: skip
 _REPORT = asked.ReplicaReport(
     replica=_REF, session="s", node="host:1", state=asked.LOADING, bookmark="b1.x", error="full",

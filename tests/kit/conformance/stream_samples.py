@@ -115,6 +115,7 @@ STATUS = frames.PchannelStatus(
     slowed_bytes_s=1 << 20,
     slowed_by_disk=True,
     with_dead_letters=["jobs:1"],
+    blocked_letters=[frames.BlockedLetters(channel="jobs", queue="pdf", letters=3)],
     passed_replicas=[7],
     holders=[
         frames.RetentionHolder(

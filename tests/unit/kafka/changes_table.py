@@ -83,6 +83,7 @@ CONSOLE = {
     "/channels/{name}/delete": MANAGE, "/channels/{name}/messages": WRITE,
     "/channels/{name}/subscriptions/{subscription}/reset": THEIRS,
     "/channels/{name}/subscriptions/{subscription}/reset: a queue": THEIRS,
+    "/channels/{name}/subscriptions/{subscription}/redrive": THEIRS,
     "/groups/{name}/reset": THEIRS, "/members/{name}/drain": OPERATE,
 }  # fmt: skip
 COMMANDS = {

@@ -86,7 +86,7 @@ async def test_the_reset_of_a_group_counts_only_messages_that_remain(
         await commit(service.connect(), "g", "t", committed)
         asked = ResettingGroup(name="g", topic=topic, to=to)
         found = await changes.reset_group(backend_of(service), asked)
-        assert f"redeliver {again} messages and skip {skipped}." in found.effect
+        assert f"redeliver {again} offsets and skip {skipped}." in found.effect
 
 
 @on_virtual_time

@@ -81,7 +81,7 @@ def list_replicas(
 
 
 def _row(replica: ReplicaDescription) -> Sequence[object]:
-    lags = [node.lag_messages for node in replica.nodes if node.lag_messages is not None]
+    lags = [one.lag_messages for one in replica.nodes or [replica] if one.lag_messages is not None]
     newest = _age(replica.snapshots[0]) if replica.snapshots else ""
     return (
         replica.channel, _title(replica), _state(replica), len(replica.nodes), max(lags, default=""),
@@ -98,6 +98,7 @@ def _state(replica: ReplicaDescription) -> str:
 
     troubles = {
         "stuck": any(map(health.is_stuck, replica.nodes)),
+        "node vanished": bool(replica.vanished),
         "snapshots fail": bool(health.snapshot_faults(replica)),
     }
     usual = "running" if replica.nodes else "stopped"
@@ -121,6 +122,11 @@ def describe(
         )
         facts["trims"] = "yes" if replica.trim else "no"
         facts["stored"] = bytes_text(replica.stored_bytes)
+    if replica.lag_messages is not None:
+        oldest = f", the oldest {_span(replica.lag_s or 0)} old" * bool(replica.lag_messages)
+        facts["lag"] = counted(replica.lag_messages, "message") + oldest
+    if replica.vanished:
+        facts["vanished"] = one_line(", ".join(replica.vanished))
     print_facts(facts | ({"problem": one_line(replica.problem)} if replica.problem else {}))
     if replica.nodes:
         print()

@@ -191,6 +191,7 @@ def redrive(
             help="Read the dead letters from this channel instead of the configured one.",
         ),
     ] = None,
+    if_number: IfNumber = None,
 ) -> None:
     """Send the dead letters of a work queue back to it.
 
@@ -201,7 +202,9 @@ def redrive(
     session.writable()
 
     async def work(client: StreamingClient) -> Redrive:
-        return await (await client.open_channel(name)).redrive(cursor, dead_letters=dead_letters)
+        channel = await client.open_channel(name)
+        check_number(name, channel.vcid, if_number)
+        return await channel.redrive(cursor, dead_letters=dead_letters)
 
     done = with_streaming(session, work)
     text = f"dead letters sent back to {name}: {done.messages}"

@@ -32,6 +32,7 @@ from woodpecker.kafka.connection.request_costs import kind_of_fetch
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch.fetch_session import FetchSession
 from woodpecker.kafka.fetch.idle_partitions import AtEnd, Watched
+from woodpecker.kafka.groups.values import ADMIN_CLIENT
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.records_api import (
@@ -325,7 +326,9 @@ class _FetchPoll:
             for read in topic.reads.values():
                 if read.size_bytes and read.watched is not None:
                     read.parts.extend(encoders.end)
-                    read.watched.partition.count_delivered(read.messages, read.size_bytes)
+                    # Our own tools fetch only to measure a lag.
+                    if self._context.session.client != ADMIN_CLIENT:
+                        read.watched.partition.count_delivered(read.messages, read.size_bytes)
             if begin < position:
                 parts.append(b"".join(idle[begin:position]))
             begin = position + 1

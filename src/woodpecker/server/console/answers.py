@@ -309,7 +309,9 @@ class ReplicaSnapshot(Answer):
 class Replica(Answer):
     """The replicas with one name. ``partition`` is null unless they follow only that one.
 
-    ``problem`` says why the service cannot trim the channel or delete old snapshots.
+    ``problem`` says why the service cannot trim the channel or delete old snapshots. Without a node,
+    ``lag_messages`` counts what follows the newest snapshot, and ``lag_ms`` is the age of the oldest.
+    ``vanished`` names the nodes that have lately fallen silent without closing.
     """
 
     name: str
@@ -322,6 +324,9 @@ class Replica(Answer):
     nodes: list[ReplicaNode]
     snapshots: list[ReplicaSnapshot]
     problem: str | None
+    lag_messages: int | None = None
+    lag_ms: int | None = None
+    vanished: list[str] = []
 
 
 class Replicas(Answer):
@@ -421,7 +426,11 @@ class Lag(Answer):
 
 
 class Queue(Answer):
-    """The counts and settings of a shared subscription. ``rejected`` messages are not yet in the dead-letter channel, and ``trouble`` says why."""
+    """The counts and settings of a shared subscription. ``rejected`` messages are not yet in the dead-letter channel, and ``trouble`` says why.
+
+    ``dead_letters_state`` is "missing" if that channel does not exist, "hidden" if the user may not
+    read it, and otherwise empty. The name of a hidden channel is null.
+    """
 
     waiting: int
     running: int
@@ -437,6 +446,7 @@ class Queue(Answer):
     ordered: str | None
     holds_retention: bool
     busiest_key: str | None
+    dead_letters_state: str = ""
 
 
 class Subscription(Answer):
@@ -455,16 +465,41 @@ class Subscription(Answer):
     queue: Queue | None
 
 
+class Letters(Answer):
+    """The dead letters of a queue in one channel that no redrive has sent back."""
+
+    queue: str
+    channel: str
+    lag: Lag
+
+
+class Redrive(Answer):
+    """In one partition, a queue's letters below the position ``before`` were sent back or skipped."""
+
+    channel: str
+    queue: str
+    partition: int
+    before: str
+
+
+class Redrives(Answer):
+    """The progress of the redrives from a dead-letter channel."""
+
+    redrives: list[Redrive]
+
+
 class Subscriptions(Answer):
     """The subscriptions of a channel. ``queues`` sums each shared one over its partitions.
 
     ``dead_letters`` has each queue's letters that no redrive has sent back, if they could be counted.
+    ``letters`` lists them by the channel that holds them. Both omit what the user may not read.
     """
 
     channel: str
     subscriptions: list[Subscription]
     queues: dict[str, Queue]
     dead_letters: dict[str, Lag] = {}
+    letters: list[Letters] = []
 
 
 class GroupPartition(Answer):

@@ -180,6 +180,16 @@ class Resetting(Named):
     confirm: Confirm = ""
 
 
+class Redriving(Named):
+    """A queue, and the channel that holds its dead letters."""
+
+    subscription: Annotated[str, Meta(description="The name of the queue.", max_length=256)]
+    dead_letters: Annotated[
+        str, Meta(description="By default, the queue's dead-letter channel.", max_length=256)
+    ] = ""
+    confirm: Confirm = ""
+
+
 class ResettingGroup(Named):
     """A Kafka group and its new position in a topic."""
 

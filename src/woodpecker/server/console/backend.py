@@ -17,6 +17,7 @@ from woodpecker.base.security.credentials import Access
 from woodpecker.log.client import Client
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.history import Recorder
+from woodpecker.server.console.letter_index import LetterIndex
 from woodpecker.server.console.login import AccessPolicy, Authenticator
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
@@ -75,6 +76,7 @@ class Backend:
         decoding: decodes messages with the schema registry.
         examining: a lock that is held while the store is being tested.
         history: the recent samples for the graphs.
+        letters: knows which channels hold dead letters.
         reception: authenticates visitors and checks their permissions.
     """
 
@@ -83,6 +85,7 @@ class Backend:
         self.runtime = runtime
         self.examining = asyncio.Lock()
         self.history = Recorder()
+        self.letters = LetterIndex()
         self.reception = Authenticator(view.gate, runtime, is_remote=view.is_remote)
         self.decoding = Decoding(view.schema_registry, runtime, self.reception)
         self._shared: dict[str, tuple[float, asyncio.Task[Any]]] = {}

@@ -156,7 +156,9 @@ async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
         current = min(max(committed.get(index, first), first), end)
         again += max(current - max(target, first), 0)
         skipped += max(target - current, 0)
-    effect = _effect(again, skipped)
+    effect = f"This will redeliver {counted(again, 'offset')} and skip {skipped:,}."
+    if again or skipped:
+        effect += " Transaction markers and aborted or compacted messages also take an offset."
     if group.clients:
         effect += f" Stop the group's consumers first. It has {len(group.clients)} running."
     return plan.preview(backend, effect)

@@ -2,7 +2,6 @@
 
 import shlex
 from collections import defaultdict
-from dataclasses import asdict
 from math import ceil
 
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
@@ -10,7 +9,7 @@ from woodpecker.kafka.topics.topic_settings import SETTINGS, Effect, caveats_of
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
 from woodpecker.server.console.backend import Backend
-from woodpecker.server.console.letters import lag_answer, letters_of
+from woodpecker.server.console.letters import lag_answer, letters_of, queue_answer, target_states
 from woodpecker.server.console.messages import position_text
 from woodpecker.server.console.mirrors import mirrors_among
 from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, read_point_of
@@ -122,6 +121,7 @@ async def list_subscriptions(backend: Backend, asked: Counting) -> answers.Subsc
         lags = await gather_some(
             backend.runtime, count, range(len(found)), asked.count_for_ms / 1000 + WAIT_S
         )
+    states = await target_states(backend, (state.queue for state in found if state.queue))
     shown = []
     queues = defaultdict[str, list[QueueState]](list)
     for at, state in enumerate(found):
@@ -137,15 +137,17 @@ async def list_subscriptions(backend: Backend, asked: Counting) -> answers.Subsc
                 filter=_filter_text(state.where),
                 lag=lag,
                 trouble=trouble,
-                queue=None if state.queue is None else answers.Queue(**asdict(state.queue)),
+                queue=None if state.queue is None else queue_answer(state.queue, states),
             )
         )
-    totals = {name: answers.Queue(**asdict(total_of(parts))) for name, parts in queues.items()}
+    totals = {name: total_of(parts) for name, parts in queues.items()}
+    counts, letters = await letters_of(backend, asked.name, totals, asked.count_for_ms / 1000)
     return answers.Subscriptions(
         channel=asked.name,
         subscriptions=shown,
-        queues=totals,
-        dead_letters=await letters_of(backend, asked.name, totals, asked.count_for_ms / 1000),
+        queues={name: queue_answer(total, states) for name, total in totals.items()},
+        dead_letters=counts,
+        letters=letters,
     )
 
 

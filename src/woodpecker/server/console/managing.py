@@ -185,7 +185,9 @@ def _may_count(backend: Backend, action: Action, info: ChannelInfo) -> bool:
 
 
 async def _letters(backend: Backend, action: Action, info: ChannelInfo) -> str:
-    return await letters_in(backend, info.name) if _may_count(backend, action, info) else ""
+    if not _may_count(backend, action, info):
+        return ""
+    return await letters_in(backend, info.name, is_deleted=action is Action.DELETE)
 
 
 def _messages(count: int, size_bytes: int, *, is_exact: bool) -> str:

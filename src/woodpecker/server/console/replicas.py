@@ -31,6 +31,9 @@ def _replica(replica: ReplicaDescription, now_ms: int) -> answers.Replica:
         nodes=list(map(_node, replica.nodes)),
         snapshots=[_snapshot(snapshot, now_ms) for snapshot in replica.snapshots],
         problem=replica.problem,
+        lag_messages=replica.lag_messages,
+        lag_ms=None if replica.lag_s is None else round(replica.lag_s * 1000),
+        vanished=list(replica.vanished),
     )
 
 

@@ -20,6 +20,7 @@ from woodpecker.server.console import (
     messages,
     overview,
     partitions,
+    redrives,
     replicas,
     search,
     sending,
@@ -140,6 +141,13 @@ ROUTES = (
         Action.READ,
         "POST",
     ),
+    _route(
+        "/channels/{name}/subscriptions/{subscription}/redrive",
+        redrives.redrive_queue,
+        Action.READ,
+        "POST",
+    ),
+    _route("/channels/{name}/redrives", redrives.list_redrives, Action.READ),
     _route("/members/{name}/drain", changes.drain_member, method="POST"),
     _route("/doctor", doctor.examine, method="POST"),
 )

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from woodpecker.base.runtime.scheduler import Kind as WorkKind
-from woodpecker.base.text import first_few
+from woodpecker.base.text import counted, first_few
 from woodpecker.log.rules.disk_space import PLANNED_SHARE, limits_fit
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.membership import NodeRecord, NodeState
@@ -31,6 +31,7 @@ from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 PROBLEM, NOTICE = "problem", "notice"
 ARCHIVE_LATE_MIN = 15
 MUCH_HELD_BYTES, NAMED_HOLDERS = 100_000_000, 5
+NAMED_QUEUES = 5
 
 SIZES = "woodpecker channel list --sizes"
 MAKE_ROOM = "Lower a retention, delete a channel or enlarge the disk"
@@ -104,6 +105,7 @@ def needs_of(
     found += _of_archives(others)
     found += _of_slowed(others)
     found += _of_holders(served)
+    found += _of_blocked_letters(served)
     if advice := state.rebalance_advice:
         found.append(Need(level=NOTICE, text=advice, command="woodpecker cluster rebalance"))
     if state.needs_more_logs:
@@ -256,6 +258,25 @@ def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
                 "can archive. For more speed, add a member or a worker.",
                 command="woodpecker docs cluster",
             )
+
+
+def _of_blocked_letters(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
+    """A problem for each of the queues with the most dead letters that cannot be sent."""
+    counts = Counter[tuple[str, str]]()
+    for pchannel in pchannels:
+        for blocked in pchannel.status.blocked_letters if pchannel.status else ():
+            counts[blocked.channel, blocked.queue] += blocked.letters
+    ranked = counts.most_common()
+    for (channel, queue), letters in ranked[:NAMED_QUEUES]:
+        yield Need(
+            level=PROBLEM,
+            text=f"Queue {queue} of {channel} cannot send {counted(letters, 'dead letter')}. "
+            "Check that their channel exists and takes messages.",
+            command=shlex.join(["woodpecker", "subscription", "describe", channel, queue]),
+        )
+    if others := dict.fromkeys(channel for (channel, _), _ in ranked[NAMED_QUEUES:]):
+        text = f"Further queues of {first_few(others)} cannot send their dead letters."
+        yield Need(level=PROBLEM, text=text, command="woodpecker docs queues")
 
 
 def _of_holders(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:

@@ -1,4 +1,4 @@
-"""The findings about replicas: nodes that are stuck, and snapshots that fail."""
+"""The findings about replicas: nodes that are stuck or missing, and snapshots that fail."""
 
 import shlex
 from collections import defaultdict
@@ -61,7 +61,32 @@ def replica_needs(replicas: Sequence[ReplicaDescription]) -> list[Need]:
     if others := dict.fromkeys(replica.channel for replica, _ in found[SHOWN:]):
         text = f"Replicas of {first_few(others)} also have stuck nodes or failing snapshots."
         needs.append(Need(level=PROBLEM, text=one_line(text), command=LIST))
-    return needs
+    return [*needs, *_of_missing_nodes(replicas)]
+
+
+def _of_missing_nodes(replicas: Sequence[ReplicaDescription]) -> Iterator[Need]:
+    """Only a replica that has lost its last node has a problem. Others may be meant to shrink."""
+    found = [replica for replica in replicas if replica.vanished or health.is_left_behind(replica)]
+    found.sort(key=lambda replica: (bool(replica.nodes), not replica.vanished))
+    for replica in found[:SHOWN]:
+        level = PROBLEM if replica.vanished and not replica.nodes else NOTICE
+        yield Need(level=level, text=one_line(_absence(replica)), command=_command(replica))
+    if others := dict.fromkeys(replica.channel for replica in found[SHOWN:]):
+        text = f"Replicas of {first_few(others)} also lack nodes."
+        yield Need(level=NOTICE, text=one_line(text), command=LIST)
+
+
+def _absence(replica: ReplicaDescription) -> str:
+    named = f"Replica {replica.name} of {replica.channel}"
+    if replica.vanished:
+        left = f"has {counted(len(replica.nodes), 'node')}" if replica.nodes else "has no node"
+        return (
+            f"{named} {left} left, because {first_few(replica.vanished)} vanished without closing."
+        )
+    return (
+        f"{named} has no node, and is {counted(replica.lag_messages or 0, 'message')} and "
+        f"{span_text(int(replica.lag_s or 0) // 60)} behind. Start a node, or delete the replica."
+    )
 
 
 def _troubles(replica: ReplicaDescription) -> Iterator[str]:

@@ -20,15 +20,15 @@ class ReplicaMeter:
     """The labels begin with the topic, the replica, and its partition or "".
 
     Attributes:
-        lags, lag_ages, stuck: end in the node's name.
+        lags, lag_ages, stuck: end in the node's name, which is "" for a replica without a node.
         snapshot_ages, snapshot_sizes: end in the snapshot's rank, which unlike its number starts no
             new series with each save.
     """
 
     def __init__(self, limit: int, env: Environment) -> None:
-        self._boards = [Board(limit, env.runtime) for _ in range(7)]
+        self._boards = [Board(limit, env.runtime) for _ in range(8)]
         self.nodes, self.faults, self.lags, self.lag_ages, self.stuck = self._boards[:5]
-        self.snapshot_ages, self.snapshot_sizes = self._boards[5:]
+        self.snapshot_ages, self.snapshot_sizes, self.vanished = self._boards[5:]
         self._env = env
         self._turns = Turns(env.runtime)
         self._due_ms = 0.0
@@ -59,6 +59,10 @@ class ReplicaMeter:
         )
         yield self.nodes, own, len(replica.nodes)
         yield self.faults, own, len(health.snapshot_faults(replica))
+        yield self.vanished, own, len(replica.vanished)
+        if replica.lag_messages is not None and replica.lag_s is not None:
+            yield self.lags, (*own, ""), replica.lag_messages
+            yield self.lag_ages, (*own, ""), replica.lag_s
         for node in replica.nodes:
             labels = *own, node.name[:NAME_MAX_CHARS]
             yield self.stuck, labels, health.stuck_s(node)

@@ -39,7 +39,7 @@ from woodpecker.streaming.core.splits.layout import LayoutRecord, splits_of
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.write.session_room import SESSION_BYTES
 from woodpecker.streaming.core.write.ticks import minutes_ahead
-from woodpecker.streaming.frames import PchannelStatus
+from woodpecker.streaming.frames import BlockedLetters, PchannelStatus
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.node.archive.slowing import NAMED_TOPICS
 from woodpecker.streaming.node.journal_proofs import wait_for_old_lease
@@ -107,6 +107,7 @@ class PchannelOwner:
     Args:
         log_name: the name of the log that stores the pchannel.
         on_change: called when ``status`` may have changed.
+        find_blocked: returns the dead letters that a leader's queues cannot send.
     """
 
     def __init__(
@@ -115,6 +116,7 @@ class PchannelOwner:
         name: str,
         log_name: str,
         on_change: Callable[[], None],
+        find_blocked: Callable[[PchannelLeader], Sequence[BlockedLetters]],
     ) -> None:
         self.name = name
         self.log_name = log_name
@@ -128,6 +130,7 @@ class PchannelOwner:
         self._cause = ""
         self._context = context
         self._on_change = on_change
+        self._find_blocked = find_blocked
         self._progress = ReplayProgress()
         self._unsaved = 0  # entries after the checkpoint that the leader started from
         self._opening_ms = 0.0
@@ -245,6 +248,7 @@ class PchannelOwner:
             unadopted=0 if self._upkeep is None else self._upkeep.unadopted,
             passed_replicas=() if self._upkeep is None else sorted(self._upkeep.passed_replicas),
             with_dead_letters=() if self._upkeep is None else self._upkeep.with_dead_letters(),
+            blocked_letters=() if self.serving is None else self._find_blocked(leader),
             splits=len(leader.layout.splits),
             split_state=self._split_state,
             revision=leader.sequencer.acked + leader.earliest,

@@ -59,6 +59,7 @@ from woodpecker.streaming.node.new_subscriptions import NewSubscriptions
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.partition_ends import list_ends
 from woodpecker.streaming.node.parts import Parts
+from woodpecker.streaming.node.queues.blocked import blocked_letters
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
 from woodpecker.streaming.node.queues.opening import open_shared
 from woodpecker.streaming.node.queues.redrive_access import RedriveAccess
@@ -615,7 +616,10 @@ class StreamingNode:
         owner = self._owners.get(request.pchannel)
         if owner is None:
             self._forget_unknown()
-            owner = PchannelOwner(self._context, request.pchannel, request.log, self._owner_changed)
+            blocked = partial(blocked_letters, self._dead_letters)
+            owner = PchannelOwner(
+                self._context, request.pchannel, request.log, self._owner_changed, blocked
+            )
             self._owners[request.pchannel] = owner
         owner.assign(request.term)
         return owner.status

@@ -368,6 +368,9 @@ class ReplicaInfo:
         channel: the name of the whole channel.
         is_registered: it has a record, and so holds the channel's messages.
         problem: why the service could not move its holds, trim or delete its garbage, or "".
+        lag_messages, lag_ms: without a node, how many messages follow its newest intact snapshot,
+            and the age of the oldest. They are -1 with a node, or if that is unknown.
+        vanished: the nodes that have lately fallen silent without closing, and have no successor.
     """
 
     channel: str
@@ -379,6 +382,9 @@ class ReplicaInfo:
     snapshots: Sequence[SnapshotInfo] = ()
     nodes: Sequence[ReplicaNodeInfo] = ()
     problem: str = ""
+    lag_messages: int = -1
+    lag_ms: int = -1
+    vanished: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

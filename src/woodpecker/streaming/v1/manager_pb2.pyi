@@ -286,8 +286,18 @@ class RetentionHolder(_message.Message):
     removal: str
     def __init__(self, channel: _Optional[str] = ..., subscription: _Optional[str] = ..., size_bytes: _Optional[int] = ..., replica: _Optional[str] = ..., removal: _Optional[str] = ...) -> None: ...
 
+class BlockedLetters(_message.Message):
+    __slots__ = ("channel", "queue", "letters")
+    CHANNEL_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    LETTERS_FIELD_NUMBER: _ClassVar[int]
+    channel: str
+    queue: str
+    letters: int
+    def __init__(self, channel: _Optional[str] = ..., queue: _Optional[str] = ..., letters: _Optional[int] = ...) -> None: ...
+
 class PchannelStatus(_message.Message):
-    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision", "slowed_channels", "slowed_count", "slowed_bytes_s", "slowed_by_disk", "disk", "holders", "unadopted", "passed_replicas", "with_dead_letters")
+    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision", "slowed_channels", "slowed_count", "slowed_bytes_s", "slowed_by_disk", "disk", "holders", "unadopted", "passed_replicas", "with_dead_letters", "blocked_letters")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -317,6 +327,7 @@ class PchannelStatus(_message.Message):
     UNADOPTED_FIELD_NUMBER: _ClassVar[int]
     PASSED_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     WITH_DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_LETTERS_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     state: str
@@ -346,7 +357,8 @@ class PchannelStatus(_message.Message):
     unadopted: int
     passed_replicas: _containers.RepeatedScalarFieldContainer[int]
     with_dead_letters: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ..., archive_bytes: _Optional[int] = ..., archive_backlog_bytes: _Optional[int] = ..., archive_lag_ms: _Optional[int] = ..., splits: _Optional[int] = ..., split_state: _Optional[str] = ..., revision: _Optional[int] = ..., slowed_channels: _Optional[_Iterable[str]] = ..., slowed_count: _Optional[int] = ..., slowed_bytes_s: _Optional[int] = ..., slowed_by_disk: bool = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., holders: _Optional[_Iterable[_Union[RetentionHolder, _Mapping]]] = ..., unadopted: _Optional[int] = ..., passed_replicas: _Optional[_Iterable[int]] = ..., with_dead_letters: _Optional[_Iterable[str]] = ...) -> None: ...
+    blocked_letters: _containers.RepeatedCompositeFieldContainer[BlockedLetters]
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ..., archive_bytes: _Optional[int] = ..., archive_backlog_bytes: _Optional[int] = ..., archive_lag_ms: _Optional[int] = ..., splits: _Optional[int] = ..., split_state: _Optional[str] = ..., revision: _Optional[int] = ..., slowed_channels: _Optional[_Iterable[str]] = ..., slowed_count: _Optional[int] = ..., slowed_bytes_s: _Optional[int] = ..., slowed_by_disk: bool = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., holders: _Optional[_Iterable[_Union[RetentionHolder, _Mapping]]] = ..., unadopted: _Optional[int] = ..., passed_replicas: _Optional[_Iterable[int]] = ..., with_dead_letters: _Optional[_Iterable[str]] = ..., blocked_letters: _Optional[_Iterable[_Union[BlockedLetters, _Mapping]]] = ...) -> None: ...
 
 class AssignRequest(_message.Message):
     __slots__ = ("pchannel", "log", "log_id", "term", "incarnation", "epoch")

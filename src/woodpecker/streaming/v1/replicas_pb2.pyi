@@ -377,7 +377,7 @@ class SnapshotInfo(_message.Message):
     def __init__(self, number: _Optional[int] = ..., saved_ms: _Optional[int] = ..., size: _Optional[int] = ..., messages: _Optional[int] = ..., node: _Optional[str] = ..., form: _Optional[str] = ..., bookmark: _Optional[str] = ..., log: _Optional[str] = ..., store: _Optional[str] = ..., problem: _Optional[str] = ..., is_retired: bool = ...) -> None: ...
 
 class ReplicaInfo(_message.Message):
-    __slots__ = ("channel", "name", "partition", "is_registered", "keep", "stored_bytes", "snapshots", "nodes", "problem")
+    __slots__ = ("channel", "name", "partition", "is_registered", "keep", "stored_bytes", "snapshots", "nodes", "problem", "lag_messages", "lag_ms", "vanished")
     CHANNEL_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
@@ -387,6 +387,9 @@ class ReplicaInfo(_message.Message):
     SNAPSHOTS_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    LAG_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    LAG_MS_FIELD_NUMBER: _ClassVar[int]
+    VANISHED_FIELD_NUMBER: _ClassVar[int]
     channel: str
     name: str
     partition: int
@@ -396,7 +399,10 @@ class ReplicaInfo(_message.Message):
     snapshots: _containers.RepeatedCompositeFieldContainer[SnapshotInfo]
     nodes: _containers.RepeatedCompositeFieldContainer[ReplicaNodeInfo]
     problem: str
-    def __init__(self, channel: _Optional[str] = ..., name: _Optional[str] = ..., partition: _Optional[int] = ..., is_registered: bool = ..., keep: _Optional[_Union[KeepPolicy, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[SnapshotInfo, _Mapping]]] = ..., nodes: _Optional[_Iterable[_Union[ReplicaNodeInfo, _Mapping]]] = ..., problem: _Optional[str] = ...) -> None: ...
+    lag_messages: int
+    lag_ms: int
+    vanished: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, channel: _Optional[str] = ..., name: _Optional[str] = ..., partition: _Optional[int] = ..., is_registered: bool = ..., keep: _Optional[_Union[KeepPolicy, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[SnapshotInfo, _Mapping]]] = ..., nodes: _Optional[_Iterable[_Union[ReplicaNodeInfo, _Mapping]]] = ..., problem: _Optional[str] = ..., lag_messages: _Optional[int] = ..., lag_ms: _Optional[int] = ..., vanished: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReplicaInfos(_message.Message):
     __slots__ = ("replicas", "continues_after")

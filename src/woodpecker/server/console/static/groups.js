@@ -55,7 +55,7 @@ export function GroupPage({ name }) {
         facts=${[
           ["Protocol", group.protocol],
           ["State", group.state],
-          ["Lag", numbered(group.messages, "message")],
+          ["Lag", numbered(group.messages, "offset")],
           ["Oldest unread", ageOf(group)],
           ["Members", html`<${Text} value=${group.members.join(", ") || "none"} />`],
         ]}

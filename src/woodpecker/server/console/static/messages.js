@@ -3,7 +3,7 @@
 import { html, useEffect, useState } from "./vendor/htm-preact.js";
 import { Refused, ask, path, query, useAction, useEvents, usePoll } from "./api.js";
 import { indented } from "./json.js";
-import { RedriveHints, letterOf } from "./letters.js";
+import { RedriveHints, SentBack, letterOf, useSentBack } from "./letters.js";
 import { State, Text, Trouble, channelLink } from "./parts.js";
 import { forgetAll, useRemembered } from "./remembered.js";
 import { useKept } from "./removal.js";
@@ -224,20 +224,21 @@ function widthsOf(messages) {
 }
 
 function Rows({ name, messages, form, empty, undecoded, quota }) {
+  const isSentBack = useSentBack(name, messages);
   const reason = undecoded || messages.find((message) => message.decode_error)?.decode_error;
   const warning = html`
     ${quota && html`<p class="trouble" role="alert"><${Text} value=${quota} /></p>`}
     ${reason && html`<p class="trouble" role="alert">At least one message could not be decoded: <${Text} value=${reason} /></p>`}
   `;
   if (!messages.length) return html`${warning}<p class="empty">${empty}</p>`;
-  return html`${warning}<${RedriveHints} name=${name} messages=${messages} /><div class="messages" style=${widthsOf(messages)}>
+  return html`${warning}<${RedriveHints} name=${name} messages=${messages} isSentBack=${isSentBack} /><div class="messages" style=${widthsOf(messages)}>
     <div class="row head" aria-hidden="true">
       <span>Partition</span><span>Offset</span><span title=${ZONE}>Time</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
     </div>
     <ol>
       ${messages.map(
         (message) => html`<li key=${`${message.partition ?? 0} ${message.place || message.tick}`}>
-          <${Row} name=${name} message=${message} form=${form} />
+          <${Row} name=${name} message=${message} form=${form} isSentBack=${isSentBack(message)} />
         </li>`,
       )}
     </ol>
@@ -254,7 +255,7 @@ function lineOf(payload) {
 
 const Tombstone = () => html`<span class="binary" title="In a compacted channel, this message deletes its key">tombstone</span>`;
 
-function Row({ name, message, form }) {
+function Row({ name, message, form, isSentBack }) {
   const [isOpen, setOpen] = useState(false);
   const [key, letter] = [keyOf(message), letterOf(message)];
   return html`<details open=${isOpen} onToggle=${(event) => setOpen(event.target.open)}>
@@ -268,6 +269,7 @@ function Row({ name, message, form }) {
       <span class="payload">${message.is_tombstone ? html`<${Tombstone} />` : html`<${Value} value=${lineOf(payloadOf(message, form))} gap=" " />`}</span>
       ${message.broadcast && html`<span class="reason"><${Text} value=${broadcastText(message.broadcast)} /></span>`}
       ${letter && html`<span class="reason">Failed in <${Text} value=${letter.queue} />: <${Text} value=${letter.reason.replace(/\s+/g, " ")} /></span>`}
+      ${isSentBack && html`<${SentBack} />`}
     </summary>
     ${isOpen && html`<${Whole} name=${name} message=${message} form=${form} />`}
   </details>`;

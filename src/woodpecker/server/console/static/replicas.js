@@ -25,6 +25,9 @@ function NodeState({ node }) {
 const remarkOf = (snapshot) =>
   snapshot.damage ? `Damaged: ${snapshot.damage}` : snapshot.is_retired && "Replaced, but a node still uses it";
 
+const lagOf = ({ lag_messages: messages, snapshots }) =>
+  messages === null ? "unknown" : numbered(messages, "message") + (snapshots.length ? " after the newest snapshot" : "");
+
 function Replica({ replica }) {
   const title = replica.partition === null ? replica.name : `${replica.name}, of partition ${replica.partition}`;
   const history = replica.keep_history_ms ? ` and ${span(replica.keep_history_ms)} of history` : "";
@@ -35,9 +38,12 @@ function Replica({ replica }) {
         ["Keeps", numbered(replica.keep_snapshots, "snapshot") + history],
         ["Trims the channel", replica.trim ? "yes" : "no"],
         ["Stored", bytes(replica.stored_bytes)],
+        ["Lag", !replica.nodes.length && lagOf(replica)],
+        ["Oldest unapplied", replica.lag_messages > 0 && span(replica.lag_ms)],
       ]}
     />`}
     ${replica.problem && html`<p class="trouble"><${Text} value=${replica.problem} />.</p>`}
+    ${replica.vanished.length > 0 && html`<p class="trouble">Vanished without closing: <${Text} value=${replica.vanished.join(", ")} />.</p>`}
     <${Table}
       label=${`Nodes of ${title}`}
       rows=${replica.nodes}

@@ -25,10 +25,10 @@ function useLag(lagsOf) {
   return [points, add];
 }
 
-const LagChart = ({ title, points }) => html`<div class="charts one"><${Chart}
+const LagChart = ({ title, points, unit = "message" }) => html`<div class="charts one"><${Chart}
   title=${`${title}, since you opened this page`}
   points=${points}
-  lines=${[{ colour: "--line-1", isFilled: true, name: points[1]?.at(-1) === 1 ? "message" : "messages", now: count(points[1]?.at(-1) ?? 0) }]}
+  lines=${[{ colour: "--line-1", isFilled: true, name: points[1]?.at(-1) === 1 ? unit : `${unit}s`, now: count(points[1]?.at(-1) ?? 0) }]}
   format=${short}
 /></div>`;
 
@@ -89,7 +89,7 @@ export function SubscriptionsPart({ name, found: { channel } }) {
         ["Next seq", (each) => each.place, "number"],
         ["Last opened by", (each) => html`<span class="where"><${Text} value=${holderText(each.holder)} /></span>`],
         ["Filter", ofSum((each) => each.filter && html`<${Text} value=${each.filter} />`)],
-        ["", ofSum((each) => html`<${ResetSubscription} channel=${name} name=${each.name} />`)],
+        ["", ofSum((each) => html`<${ResetSubscription} channel=${name} name=${each.name} />`), "action"],
       ]}
     />`}
     ${found && html`<${QueuesPart} name=${name} found=${found} isSplit=${isSplit} />`}
@@ -112,6 +112,12 @@ const troublesOf = (name, queue) =>
     queue.busiest_key && `The longest backlog of ${name} is that of the key ${queue.busiest_key}.`,
   ].filter(Boolean);
 
+function targetOf({ dead_letters: name, dead_letters_state: state }) {
+  if (state === "hidden") return "hidden";
+  if (state === "missing") return html`<${Text} value=${`${name} (does not exist)`} />`;
+  return name ? html`<${ChannelLink} name=${name} />` : "dropped";
+}
+
 // Each shared subscription has a row with its sums, and on request a row for each partition.
 function QueuesPart({ name, found, isSplit }) {
   const queues = Object.entries(found.queues);
@@ -122,8 +128,12 @@ function QueuesPart({ name, found, isSplit }) {
   });
   const counted = (title, field) => [title, (each) => count(each.queue[field]), "number"];
   // A redrive lowers this number. Without a channel for them, failed jobs leave no letters.
-  const lettersText = ({ name: own, queue }) =>
-    Object.hasOwn(found.dead_letters, own) ? lagText(found.dead_letters[own]) : queue.dead && queue.dead_letters ? "unknown" : "0";
+  const sentText = (own, queue) => {
+    if (queue.dead_letters_state === "hidden") return "hidden";
+    if (Object.hasOwn(found.dead_letters, own)) return lagText(found.dead_letters[own]);
+    return queue.dead_letters && !queue.dead_letters_state ? "unknown" : "0";
+  };
+  const lettersText = ({ name: own, queue }) => sentText(own, queue) + (queue.trouble ? `, and ${count(queue.rejected)} stuck` : "");
   return html`
     <h2>Queues</h2>
     ${queues.flatMap(([own, queue]) => troublesOf(own, queue)).map((text) => html`<p class="trouble" role="alert"><${Text} value=${text} /></p>`)}
@@ -140,12 +150,12 @@ function QueuesPart({ name, found, isSplit }) {
         ["Dead", ofSum(lettersText), "number"],
         counted("Ever failed", "dead"),
         counted("Workers", "workers"),
-        ["Dead letters", ofSum(({ queue }) => (queue.dead_letters ? html`<${ChannelLink} name=${queue.dead_letters} />` : "dropped"))],
+        ["Dead letters", ofSum(({ queue }) => targetOf(queue))],
         ["Settings", ofSum((each) => settingsOf(each.queue)), "wraps"],
-        ["", ofSum((each) => html`<${ResetSubscription} channel=${name} name=${each.name} />`)],
+        ["", ofSum((each) => html`<${ResetSubscription} channel=${name} name=${each.name} />`), "action"],
       ]}
     />
-    ${queues.map(([own]) => found.dead_letters[own]?.messages > 0 && html`<${RedriveHint} channel=${name} queue=${own} />`)}
+    ${found.letters.map(({ queue, channel }) => html`<${RedriveHint} channel=${name} queue=${queue} from=${channel !== found.queues[queue].dead_letters && channel} />`)}
   `;
 }
 
@@ -163,7 +173,7 @@ function GroupsPart({ name }) {
   return html`
     <h2>Kafka groups</h2>
     <${Trouble} state=${state} />
-    <${LagChart} title="Lag of all groups" points=${points} />
+    <${LagChart} title="Lag of all groups" unit="offset" points=${points} />
     <${Table}
       label="Kafka groups"
       keyOf=${(group) => group.name}
@@ -174,7 +184,7 @@ function GroupsPart({ name }) {
         ["State", (group) => group.state],
         ["Members", (group) => group.members.length, "number"],
         ["Lag", (group) => count(lagOf(group)), "number"],
-        ["", (group) => html`<${ResetGroup} group=${group.name} topic=${name} />`],
+        ["", (group) => html`<${ResetGroup} group=${group.name} topic=${name} />`, "action"],
       ]}
     />
   `;

@@ -1,6 +1,7 @@
 """What the service knows of replicas, as users and commands see it."""
 
 from collections import Counter
+from dataclasses import field
 from datetime import UTC, datetime
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -89,6 +90,11 @@ class ReplicaDescription:
         nodes: Its running nodes, sorted by name.
         problem: Why the service cannot read it, trim for it or delete its old snapshots, or None.
             It also says if a forced trim has passed all snapshots.
+        lag_messages: If no node runs, the number of messages after its newest intact snapshot. It is
+            None while a node runs, or if it is unknown.
+        lag_s: The age of the oldest of them, or None in the same cases.
+        vanished: The names of the nodes that stopped reporting in the last hour without being
+            closed, and that no new node has replaced.
     """
 
     channel: str
@@ -102,6 +108,9 @@ class ReplicaDescription:
     snapshots: tuple[ReplicaSnapshot, ...]
     nodes: tuple[ReplicaNode, ...]
     problem: str | None
+    lag_messages: int | None = None
+    lag_s: float | None = field(default=None, compare=False)  # it grows by itself
+    vanished: tuple[str, ...] = ()
 
 
 def description_of(info: requests.ReplicaInfo) -> ReplicaDescription:
@@ -118,6 +127,9 @@ def description_of(info: requests.ReplicaInfo) -> ReplicaDescription:
         snapshots=tuple(map(_snapshot_of, info.snapshots)),
         nodes=tuple(map(_node_of, info.nodes)),
         problem=info.problem or None,
+        lag_messages=None if info.lag_messages < 0 else info.lag_messages,
+        lag_s=None if info.lag_ms < 0 else info.lag_ms / 1000,
+        vanished=tuple(info.vanished),
     )
 
 

@@ -27,6 +27,11 @@ def is_stuck(node: ReplicaNode) -> bool:
     return node.state == FAILED or stuck_s(node) >= STUCK_S
 
 
+def is_left_behind(replica: ReplicaDescription) -> bool:
+    """Whether a replica has no node, and messages have waited long enough to tell an operator."""
+    return (replica.lag_s or 0.0) >= STUCK_S
+
+
 def snapshot_faults(replica: ReplicaDescription) -> list[str]:
     """Return what keeps a replica from having good snapshots, or from removing old ones."""
     faults = [

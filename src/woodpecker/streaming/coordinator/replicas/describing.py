@@ -1,10 +1,11 @@
-"""Describes replicas for operators, and asks the leaders how far their nodes are behind."""
+"""Describes replicas for operators, and asks the leaders how far they are behind."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import NamedTuple
 
 from woodpecker.base.runtime.runtime import Runtime
@@ -81,16 +82,28 @@ async def describe(
 
     subjects = [one for found in await in_pool(of_topic, topics, AT_ONCE) for one in found]
     stored = await in_pool(partial(_stored, checks=checks), subjects, AT_ONCE)
-    seen = [[(one, _boundaries(of, one)) for one in _sightings(runtime, of)] for of in subjects]
-    boundaries = (place for nodes in seen for _, own in nodes for place in own)
-    backlogs = await _measure(owners, boundaries)
-    for subject, info, nodes in zip(subjects, stored, seen, strict=True):
+    seen = [
+        [(one, _boundaries(of, one.report.bookmark)) for one in _sightings(runtime, of)]
+        for of in subjects
+    ]
+    stopped = [
+        [] if nodes else _saved_boundaries(subject, info)
+        for subject, info, nodes in zip(subjects, stored, seen, strict=True)
+    ]
+    running = (place for nodes in seen for _, own in nodes for place in own)
+    backlogs = await _measure(owners, chain(running, *stopped))
+    for subject, info, nodes, saved in zip(subjects, stored, seen, stopped, strict=True):
         found = [
             _node(runtime, subject, one, [backlogs.get((at.vcid, place)) for at, place in own])
             for one, own in nodes
         ]
-        if info.is_registered or found:
-            infos.append(replace(info, nodes=sorted(found, key=lambda node: node.node)))
+        found.sort(key=lambda node: node.node)
+        messages, age_ms = _lag([backlogs.get((at.vcid, boundary)) for at, boundary in saved])
+        vanished = subject.nodes.vanished
+        if info.is_registered or found or vanished:
+            infos.append(
+                replace(info, nodes=found, lag_messages=messages, lag_ms=age_ms, vanished=vanished)
+            )
     return sorted(infos, key=lambda info: info.channel)
 
 
@@ -162,10 +175,19 @@ def _snapshot(listed: ListedSnapshot, head: SnapshotHead | None, first: int) -> 
     )
 
 
-def _boundaries(subject: Subject, seen: Sighting) -> list[PartitionBoundary]:
-    """Return where a node stands in each partition, or nothing if that is unknown."""
+def _saved_boundaries(subject: Subject, info: ReplicaInfo) -> list[PartitionBoundary]:
+    """Return where a new node would start in each partition, or nothing if that is unknown."""
+    if info.is_registered and not info.snapshots:
+        with suppress(Refused):
+            return [(record, Boundary(0)) for record in subject.partitions.records()]
+    usable = [one for one in info.snapshots if not (one.problem or one.is_retired)]
+    return _boundaries(subject, usable[0].bookmark) if usable else []
+
+
+def _boundaries(subject: Subject, bookmark: str) -> list[PartitionBoundary]:
+    """Return where a bookmark stands in each partition, or nothing if that is unknown."""
     try:
-        named = {at.partition: at for at in positions_in(seen.report.bookmark)}
+        named = {at.partition: at for at in positions_in(bookmark)}
         records = subject.partitions.records()
     except InvalidRequest, Refused:
         return []
@@ -194,14 +216,21 @@ async def _measure(
     return found
 
 
+def _lag(backlogs: Sequence[Backlog | None]) -> tuple[int, int]:
+    """Return the messages and their greatest age, or -1 for both unless all partitions are known."""
+    known = [backlog for backlog in backlogs if backlog is not None]
+    if not known or len(known) < len(backlogs):
+        return -1, -1
+    return sum(backlog.messages for backlog in known), max(backlog.age_ms for backlog in known)
+
+
 def _node(
     runtime: Runtime, subject: Subject, seen: Sighting, backlogs: Sequence[Backlog | None]
 ) -> ReplicaNodeInfo:
     report, now_ms = seen.report, runtime.monotonic_ms()
     record = subject.keeper and subject.keeper.record
     loading = subject.nodes.load_of(report.session, now_ms)
-    known = [backlog for backlog in backlogs if backlog is not None]
-    is_known = 0 < len(known) == len(backlogs)
+    lag_messages, lag_ms = _lag(backlogs)
     return ReplicaNodeInfo(
         node=report.node,
         session=report.session[:8],  # whoever knows all of it could end the node's leases
@@ -210,8 +239,8 @@ def _node(
         error=report.error,
         silent_ms=int(now_ms - seen.heard_ms),
         unmoved_ms=int(now_ms - seen.moved_ms),
-        lag_messages=sum(backlog.messages for backlog in known) if is_known else -1,
-        lag_ms=max(backlog.age_ms for backlog in known) if is_known else -1,
+        lag_messages=lag_messages,
+        lag_ms=lag_ms,
         loading_number=-1 if loading is None else loading,
         is_saving=bool(record and record.saving and record.saving.session == report.session),
         failed_saves=report.failed_saves,

@@ -373,6 +373,7 @@ class Replicas:
         if not (request.force or record.is_deleting):
             await self._check_unneeded(channel, keeper)
         await keeper.delete()
+        keeper.nodes.dismiss()
         channel.strays_ms = self._runtime.monotonic_ms() + LATE_MS
         await keeper.release()
         return requests.ReplicaDeleted(left=[folder for folder in record.folders if folder.store])

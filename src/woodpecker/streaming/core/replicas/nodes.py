@@ -6,9 +6,12 @@ from the next reports whose it is.
 [C1114] A lease ends if its node is silent for too long, and at the latest after ``LONGEST_MS``.
 
 [C1424] A loader may be silent for longer than others only while its connection lasts.
+
+A node that falls silent without closing has vanished, unless another has begun since its last report.
 """
 
 import math
+from collections import deque
 from collections.abc import Container
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -24,6 +27,7 @@ from woodpecker.streaming.requests.replicas import (
 )
 
 LONGEST_MS = 6 * 3_600_000
+VANISHED_MS = 3_600_000  # for how long a node is missed
 REPORT_BYTES = 1_000
 MOST_NODES = 1_000  # of one replica; further ones work, but are not shown and get no lease
 
@@ -35,6 +39,7 @@ class Sighting:
     report: ReplicaReport
     heard_ms: float
     moved_ms: float
+    is_expected: bool = True  # False once its replica was deleted
 
 
 @dataclass(slots=True)
@@ -58,13 +63,15 @@ class Nodes:
 
     def __init__(self) -> None:
         self.seen: dict[str, Sighting] = {}
+        self._vanished: dict[str, tuple[str, float]] = {}  # names and times, oldest first
+        self._arrivals_ms = deque[float](maxlen=MOST_NODES)  # of nodes that have replaced none
         self._loads: dict[str, _Lease] = {}
         self._inherited: dict[int, _Lease] = {}
         self._pins: tuple[int, ...] = ()
         self._save: _Lease | None = None
 
     def __bool__(self) -> bool:
-        return bool(self.seen or self._loads)
+        return bool(self.seen or self._loads or self._vanished)
 
     def follow(self, record: ReplicaRecord | None, now_ms: float) -> None:
         """Note the leases of a record, which another coordinator may have granted."""
@@ -86,11 +93,38 @@ class Nodes:
         before = self.seen.get(report.session)
         if report.state == CLOSED:
             self.seen.pop(report.session, None)
+            self._vanished.pop(report.session, None)
         elif before is not None or len(self.seen) < MOST_NODES:
             moved_ms = now_ms
             if before and _progress(before.report) == _progress(report):
                 moved_ms = before.moved_ms
             self.seen[report.session] = Sighting(report, now_ms, moved_ms)
+            if before is None:
+                self._arrive(report.session, now_ms)
+
+    def _arrive(self, session: str, now_ms: float) -> None:
+        if self._vanished:
+            del self._vanished[session if session in self._vanished else next(iter(self._vanished))]
+        else:
+            self._arrivals_ms.append(now_ms)
+
+    def _miss(self, seen: Sighting, now_ms: float) -> None:
+        successor_ms = next((at_ms for at_ms in self._arrivals_ms if at_ms > seen.heard_ms), None)
+        if successor_ms is not None:
+            self._arrivals_ms.remove(successor_ms)
+        elif seen.is_expected:
+            self._vanished[seen.report.session] = seen.report.node, now_ms
+
+    @property
+    def vanished(self) -> list[str]:
+        """The names of the nodes that have lately fallen silent, and that none has replaced."""
+        return sorted(name for name, _ in self._vanished.values())
+
+    def dismiss(self) -> None:
+        """Miss no node that does not report again, because the replica was deleted."""
+        self._vanished.clear()
+        for seen in self.seen.values():
+            seen.is_expected = False
 
     def begin_load(
         self, session: str, number: int, now_ms: float, node: str = "", connection: str = ""
@@ -170,6 +204,10 @@ class Nodes:
         for session, seen in list(self.seen.items()):
             if now_ms - seen.heard_ms >= _patience_ms(seen.report) + LEASE_MS:
                 del self.seen[session]
+                self._miss(seen, now_ms)
+        for session, (_, since_ms) in list(self._vanished.items()):
+            if now_ms - since_ms >= VANISHED_MS:
+                del self._vanished[session]
         for session, lease in list(self._loads.items()):
             if now_ms - lease.heard_ms >= lease.lasts_ms + LEASE_MS:
                 del self._loads[session]
@@ -177,7 +215,8 @@ class Nodes:
     @property
     def size_bytes(self) -> int:
         """Roughly the memory that the reports take."""
-        return sum(size_of(seen.report) for seen in self.seen.values())
+        reports_bytes = sum(size_of(seen.report) for seen in self.seen.values())
+        return reports_bytes + REPORT_BYTES * len(self._vanished)
 
     def running(self, now_ms: float) -> list[str]:
         """Return the names of the nodes that have lately reported that they work."""

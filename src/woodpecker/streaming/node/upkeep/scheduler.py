@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
+from itertools import chain
 
 from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.waves import both
@@ -201,10 +202,14 @@ class Upkeep:
             self._saving = self._scope.background(self._save(), f"checkpoint of {leader.name}")
 
     def with_dead_letters(self) -> tuple[str, ...]:
-        """Name one partition of each of the first few channels whose queues wrote dead letters."""
+        """Name one partition of each of the first few channels whose queues may have letters.
+
+        A queue that has given up no job comes last. It has letters only if it was created again.
+        """
         fold, names = self._leader.sequencer.fold, dict[str, str]()
-        for (vcid, _), row in fold.queues.items():
-            if row.dead and row.settings.dead_letters and (channel := fold.vchannels.get(vcid)):
+        failed = (key for key, row in fold.queues.items() if row.dead)
+        for vcid, _ in chain(failed, fold.queues):
+            if channel := fold.vchannels.get(vcid):
                 names.setdefault(possible_topic(channel.name) or channel.name, channel.name)
                 if len(names) == NAMED_WITH_LETTERS:
                     break
