@@ -106,6 +106,11 @@ class ChannelCatalog:
             await self._list_again()
             await snapshot.note_checked()
 
+    async def purge(self) -> None:
+        """Remove the deleted channels from the whole snapshot now. Raises: Unavailable."""
+        await self.wait_loaded()
+        await self._snapshot.purge()
+
     async def _resolve(self, name: str) -> None:
         """Find out what became of a write whose outcome is unknown, and keep it from landing later."""
         async with self._turn(name):

@@ -341,6 +341,11 @@ class ChannelManager:
                 await in_waves(delete, [topic, *partitions_of(topic)], CHANGED_AT_ONCE)
             raise
 
+    async def purge_deleted(self) -> None:
+        """Remove the deleted channels from the snapshot and the notes. Raises: WoodpeckerError."""
+        await self.catalog.purge()
+        await self._topic_notes.purge()
+
     # --- changing ---
 
     async def change(self, request: ChangeChannel) -> Channel:
@@ -496,7 +501,8 @@ class ChannelManager:
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             if before is None or (before.vcid, before.state) != (waiting.vcid, waiting.state):
                 return before or replace(waiting, state=Life.DELETED)
-            return replace(before, state=state)
+            attributes = () if state is Life.DELETED else before.attributes
+            return replace(before, state=state, attributes=attributes)
 
         stored = await self.catalog.change(name, decide, seen=seen)
         return Seen(record=stored.record, version=stored.version)

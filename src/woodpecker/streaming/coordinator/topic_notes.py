@@ -28,6 +28,8 @@ class TopicNotes:
         self._changed: dict[int, str] = {}  # the names of topics, by vcid
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._is_listed = False
+        self._may_have_strays = True  # the bucket may have notes that ``_notes`` lacks
+        self._catching_up = asyncio.Lock()
         catalog.watchers.append(self._watch)
 
     def begin(self) -> None:
@@ -52,6 +54,18 @@ class TopicNotes:
 
     async def catch_up(self) -> None:
         """Write the missing notes, and delete the outdated ones. Raises: WoodpeckerError."""
+        async with self._catching_up:
+            await self._catch_up()
+
+    async def purge(self) -> None:
+        """Delete the notes of deleted topics, also those of writes that seemed to fail."""
+        async with self._catching_up:
+            await self._catch_up()
+            if self._may_have_strays:
+                self._is_listed = self._may_have_strays = False
+                await self._catch_up()
+
+    async def _catch_up(self) -> None:
         if not self._is_listed:
             await self._list()
         changed, self._changed = self._changed, {}
@@ -116,6 +130,7 @@ class TopicNotes:
         if paths := [key.path for key in keys if key.digest]:
             await self._stamps.objects.delete(paths)
         for key in keys:
+            self._may_have_strays |= not key.digest
             self._notes[key.vcid].discard(key)
             if not self._notes[key.vcid]:
                 del self._notes[key.vcid]

@@ -5,6 +5,7 @@ only a shortcut: if any part is missing or damaged, the records are listed inste
 """
 
 import logging
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -15,6 +16,7 @@ from woodpecker.base.runtime.shared import SharedCall
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.errors import Conflict, Corrupt, OutcomeUnknown, Unavailable
 from woodpecker.streaming.codec.records import (
+    CATALOG,
     CATALOG_HEAD,
     MAX_RECORD_BYTES,
     VCHANNELS,
@@ -36,6 +38,7 @@ RECORDS_AT_ONCE = 128
 
 Records = dict[str, VchannelRecord]
 
+_PAGE = re.compile(re.escape(CATALOG) + r"[0-9]+\.[01]")
 _log = logging.getLogger("woodpecker.streaming")
 
 
@@ -119,6 +122,9 @@ class CatalogSnapshot:
         # The version of the last own write to each record that the head has named ever since.
         self._own_versions: dict[str, str] = {}
         self._commit = SharedCall(self._write)
+        self._must_purge = False
+        # The slots that may have records, once a purge has listed them.
+        self._filled: set[Key[CatalogPage]] | None = None
 
     @property
     def is_checked(self) -> bool:
@@ -179,6 +185,11 @@ class CatalogSnapshot:
         self._head = replace(self._head, is_checked=True)
         await self._commit()
 
+    async def purge(self) -> None:
+        """Leave no deleted channel in either slot of any page. Raises: Unavailable."""
+        self._must_purge = True
+        await self._commit()
+
     def _is_due(self) -> bool:
         return self._head.pages is None or len(self._unsaved) >= SAVE_AFTER_CHANGES
 
@@ -189,13 +200,32 @@ class CatalogSnapshot:
         return head
 
     async def _write(self) -> None:
+        must_purge, self._must_purge = self._must_purge, False
         try:
-            if self._is_due():
+            if self._is_due() or must_purge:
                 await self._write_pages()
             await self._write_head()
+            if must_purge:
+                await self._empty_unused_slots()
         except (OutcomeUnknown, Conflict) as error:
             # Whatever became of these writes, no channel was changed by them.
             raise Unavailable(f"the catalog of channels cannot be written: {error}") from error
+
+    async def _empty_unused_slots(self) -> None:
+        """Call this only after the head was written, which makes the other slots invalid."""
+        if self._filled is None:
+            self._filled = await _stored_pages(self._records)
+        refs = enumerate(self._head.pages or ())
+        used = {catalog_page(number, slot) for number, (slot, token) in refs if token}
+        nothing = CatalogPage(token="", channels=())
+
+        async def empty(key: Key[CatalogPage]) -> None:
+            await self._records.change(
+                key, lambda _: nothing, seen=await _version_of(self._records, key)
+            )
+
+        await in_waves(empty, sorted(self._filled - used, key=lambda key: key.path), PAGES_AT_ONCE)
+        self._filled = used
 
     async def _write_head(self) -> None:
         # Whoever reads the snapshot must notice the channels that it lacks because of damage.
@@ -258,6 +288,8 @@ class CatalogSnapshot:
         small = tuple(record for name, record in found.items() if name not in large)
         page = CatalogPage(token=self._runtime.token()[:12], channels=small, large=large)
         key = catalog_page(number, slot)
+        if self._filled is not None:
+            self._filled.add(key)
         await self._records.change(key, lambda _: page, seen=await _version_of(self._records, key))
         return page.token
 
@@ -282,6 +314,14 @@ async def _read_pages(records: StreamRecords, head: CatalogHead) -> list[Records
     except Corrupt as error:
         _log.warning("the channels are listed, because their snapshot is unusable: %s", error)
         return None
+
+
+async def _stored_pages(records: StreamRecords) -> set[Key[CatalogPage]]:
+    paths, after = set[str](), ""
+    while found := await records.store.list(CATALOG, start_after=after, limit=PAGES_AT_ONCE):
+        paths.update(one.key for one in found if _PAGE.fullmatch(one.key))
+        after = found[-1].key
+    return {Key(path=path, type=CatalogPage) for path in paths}
 
 
 async def _read_each(records: StreamRecords, names: Sequence[str]) -> Records:
