@@ -1,13 +1,15 @@
 """Every argument that takes a position also takes its text, which may come from anybody."""
 
 import asyncio
+from contextlib import suppress
+from itertools import product
 
 import pytest
 from tests.unit.blocking.test_blocking_parity import blocking_client
 from tests.unit.streaming.client.test_shared import a_channel
 
 import woodpecker as wp
-from woodpecker.streaming.core.position_text import text_of
+from woodpecker.streaming.core.position_text import numbers_in, text_of
 from woodpecker.testing.virtual import on_virtual_time
 
 GOOD = wp.Position(7).to_string()
@@ -127,3 +129,19 @@ async def test_only_a_subscription_is_advised_to_reset():
             async with channel.subscribe("s") as subscription:
                 await anext(subscription)
         assert raised.value.earliest == wp.Position.from_string(third).seq
+
+
+@on_virtual_time
+async def test_a_forged_text_harms_no_other_reader():
+    async with a_channel() as (_, channel), channel.consume() as other:
+        _, second, _ = await texts_of_sent(channel)
+        await anext(other)
+        numbers = numbers_in(second)
+        for at, number in product(range(len(numbers)), (0, 1, 2**31, 2**32, 2**63 - 3)):
+            text = text_of([*numbers[:at], number, *numbers[at + 1 :]])
+            for start, end in ((text, "tail"), (second, text)):
+                with suppress(wp.InvalidRequest, wp.OutOfRange):
+                    async with channel.consume(start, end=end) as reader:
+                        assert getattr(await anext(reader, None), "key", b"c") == b"c"
+        await texts_of_sent(channel, 1)
+        assert [(await anext(other)).payload for _ in range(3)] == [b"1", b"2", b"0"]
