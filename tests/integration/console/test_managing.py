@@ -201,8 +201,6 @@ def test_the_guards_of_the_commands_apply(service):
         (f"pay.kept/delete?confirm={number}", "is protected"),
         ("pay.kept:1/delete", "is a partition of 'pay.kept'"),
         ("pay.kept:0/retention?age=1d", "is a partition of 'pay.kept'"),
-        ("pay.kept/retention?age=1d", "age deletes nothing"),
-        ("pay.kept/retention?size=1GB", "size deletes nothing"),
         ("pay.kept/retention?age=-1", "whole number of seconds"),
         ("pay.kept/retention", "nothing to change"),
         ("pay.kept/create", "already exists"),
@@ -210,6 +208,10 @@ def test_the_guards_of_the_commands_apply(service):
     ):
         status, found = post(service, "admin", f"/channels/{path}")
         assert status in (400, 409) and reason in found["error"]["message"], (path, found)
+    for limit in ("age=1d", "size=1GB"):
+        _, preview = post(service, "admin", f"/channels/pay.kept/retention?{limit}")
+        assert "--compact" in preview["command"].split()
+        assert preview["asks_for"] == "pay.kept"
 
 
 def test_a_stopped_replica_is_shown_and_a_deletion_names_its_snapshots(browser, service):
