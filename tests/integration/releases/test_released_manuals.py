@@ -60,6 +60,14 @@ UPGRADE_STEPS = [
     ("tests/docs/test_cluster.py", r"\n{restore}", r"\n{restore.strip()} --confirm-users"),
     # A change that makes messages expire asks.
     ("docs/guides/slow.md", "--retention-bytes 10MB", "--retention-bytes 10MB --yes"),
+    # A log's replica trims only if it is asked to.
+    ("examples/key_value_store.py", 'name="state",', 'name="state", trim=True,'),
+    # A new grant to read no longer covers the groups of those names.
+    (
+        "docs/guides/lost-metadata.md",
+        "'orders*' > shop.key",
+        "'orders*' --use 'orders*' > shop.key",
+    ),
 ]
 
 
