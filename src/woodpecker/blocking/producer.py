@@ -19,6 +19,7 @@ from woodpecker.streaming.client.messages import (
 )
 from woodpecker.streaming.client.write import producer as producer_module
 from woodpecker.streaming.client.write.conditions import Reads, Since, condition_of
+from woodpecker.streaming.client.write.delays import with_delay
 from woodpecker.streaming.core.values import Position
 
 
@@ -60,6 +61,7 @@ class Producer(Shown, Handle):
         type: str | None = None,
         unchanged_since: Since | EllipsisType = ...,
         reads: Reads = (),
+        deliver_after_s: float | None = None,
     ) -> Future[Position]:
         """Queue one message, and return a future that gives its position once it is durable.
 
@@ -68,6 +70,8 @@ class Producer(Shown, Handle):
         """
         try:
             message, submit = item_of(payload, key, properties, type), self._submit
+            if deliver_after_s is not None:
+                (message,) = with_delay([message], deliver_after_s)
             if isinstance(message, Keyed):
                 size_bytes = len(message.payload) + len(message.key) + message.pairs_bytes
             else:

@@ -74,6 +74,7 @@ class ProduceReady:
     message_max_bytes: int = 0
     judges_conditions: bool = False  # always set, because clients of 0.7.0 demand it
     guards_keys: bool = False  # it knows ``is_whole_channel``, unlike 0.7.0
+    knows_delays: bool = False  # it applies or refuses ``deliver_after_s``, unlike 0.7.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -32,6 +32,7 @@ from tests.combinations.day.clients.http import HttpClient
 from tests.combinations.day.clients.kafka import KafkaClient
 from tests.combinations.day.clients.python import AsyncioClient, BlockingClient
 from tests.combinations.day.covering import covering_set
+from tests.combinations.day.delayed_jobs import DelayedJobs
 from tests.combinations.day.expiry import Expiring, Unjoined
 from tests.combinations.day.feature import Feature
 from tests.combinations.day.memory import SmallBudget
@@ -74,7 +75,7 @@ CHOICES = {
     "memory": {"ample": Feature, "small_budget": SmallBudget},
     "process": {"idle": Feature, "full": FullProcess},
     "state": {"no_replicas": Feature, "replicas": Replicated},
-    "calls": {"few": Feature, "merged": MergedCalls},
+    "calls": {"few": Feature, "merged": MergedCalls, "delayed": DelayedJobs},
 }
 
 # Pairs that cannot exist.

@@ -33,7 +33,7 @@ BODIES = [
         name="resize",
         generation=11,
         finished=((3, 5), (9, 12)),
-        returned=((5, 7, Return(2, 1_700_000_000_000, is_alone=True)),),
+        returned=((5, 7, Return(2, 1_700_000_000_000, suspicion=True)),),
         rejected=((7, 8, Rejection(1, "no image")),),
         dead=((20, 21),),
     ),

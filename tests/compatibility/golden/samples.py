@@ -10,6 +10,7 @@ from tests.compatibility.golden import (
     archive_samples,
     broadcast_samples,
     condition_samples,
+    delay_samples,
     group_samples,
     growth_samples,
     hold_samples,
@@ -529,6 +530,11 @@ BINARY = [
         file="stream-redrive-checkpoint.v9",
         make=lambda: encode_checkpoint(redrive_samples.folded()),
         value=redrive_samples.folded(),
+    ),
+    Golden(
+        file="stream-delay-checkpoint.v9",
+        make=lambda: encode_checkpoint(delay_samples.folded()),
+        value=delay_samples.folded(),
     ),
     Golden(
         file="stream-redrive-columns.v1",

@@ -146,6 +146,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-guard-columns.v1": decode_columns,
     "stream-guard-checkpoint.v9": decode_checkpoint,
     "stream-redrive-columns.v1": decode_columns,
+    "stream-delay-checkpoint.v9": decode_checkpoint,
     "stream-redrive-checkpoint.v9": decode_checkpoint,
     "stream-owner-columns.v1": decode_columns,
     "stream-owner-checkpoint.v9": decode_checkpoint,

@@ -75,3 +75,12 @@ def test_what_cannot_be_checked_is_refused_and_not_written(cli, channel, tmp_pat
     ]:
         assert text in cli.fails(INVALID, "produce", channel, *words)
     assert cli.ok("consume", channel) == b""
+
+
+def test_a_delay_holds_back_only_queues(cli, channel):
+    send = "produce", channel, "--key", "k", "-m"
+    cli.ok(*send, "later", "--deliver-after-s", "3600", *since(cli, channel))
+    cli.ok(*send, "now")
+    assert "deliver_after_s" in cli.fails(INVALID, *send, "never", "--deliver-after-s", "-1")
+    assert cli.ok("consume", channel) == b"later\nnow\n"
+    assert cli.ok("subscribe", channel, "w", "--shared", "--max", "1") == b"now\n"

@@ -26,6 +26,7 @@ _REPORT = requests.QueueReport(
     dead=5,
     workers=6,
     is_at_limit=True,
+    suspects=2,
     busiest_key=b"k",
 )
 _LOCATED = replace(

@@ -186,6 +186,7 @@ PRODUCE_DOWN: tuple[frames.ProduceDown, ...] = (
         message_max_bytes=1 << 26,
         judges_conditions=True,
         guards_keys=True,
+        knows_delays=True,
     ),
     frames.Attached(session=1, producer="billing", epoch=4, next_sequence=6, grant_tick=12),
     frames.Attached(session=2, producer="x", epoch=0, next_sequence=0),

@@ -82,6 +82,15 @@ ReadsAll = Annotated[
         "--reads-all", help="With --unchanged-since, the whole partition must be unchanged."
     ),
 ]
+DeliverAfter = Annotated[
+    float | None,
+    typer.Option(
+        "--deliver-after-s",
+        metavar="SECONDS",
+        help="Shared subscriptions deliver the messages only after this time. Other readers get "
+        "them at once.",
+    ),
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -108,6 +117,7 @@ def produce(
     unchanged_since: UnchangedSince = None,
     reads: Reads = None,
     reads_all: ReadsAll = False,
+    deliver_after_s: DeliverAfter = None,
 ) -> None:
     """Send the lines of a file or of stdin to a channel.
 
@@ -133,6 +143,7 @@ def produce(
         transaction=transaction,
         producer=producer,
         delete=delete,
+        deliver_after_s=deliver_after_s,
         condition=condition_of(
             unchanged_since, reads or [], reads_all=reads_all, transaction=transaction
         ),

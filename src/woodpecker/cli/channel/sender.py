@@ -28,6 +28,7 @@ from woodpecker.errors import (
 from woodpecker.log.entry import Entry
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Item, Message, as_message, item_of
+from woodpecker.streaming.client.write.delays import with_delay
 from woodpecker.streaming.client.write.producer import Producer, Transaction
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.producer_names import name_of
@@ -90,6 +91,7 @@ class ProduceOptions:
     producer: str | None
     delete: bool = False  # each line is a key that gets a tombstone
     condition: Condition | None = None
+    deliver_after_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -321,6 +323,12 @@ async def _send_parts(transaction: Transaction, messages: Sequence[Item]) -> Non
 
 
 async def _messages(feed: Feed | None, request: ProduceOptions) -> AsyncIterator[list[Item]]:
+    delay_s = request.deliver_after_s
+    async for messages in _read(feed, request):
+        yield messages if delay_s is None else with_delay(messages, delay_s)
+
+
+async def _read(feed: Feed | None, request: ProduceOptions) -> AsyncIterator[list[Item]]:
     is_plain = request.form is MessageFormat.LINES and request.key_from is None
     warned: set[str] = set()
     if feed is None:

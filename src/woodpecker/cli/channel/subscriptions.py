@@ -303,6 +303,8 @@ def _queue_facts(found: dict[str, Any]) -> dict[str, object]:
     if queue.rejected:
         why = f": {one_line(queue.trouble)}" if queue.trouble else ""
         facts["rejected"] = f"{queue.rejected}, not yet in the dead-letter channel{why}"
+    if queue.suspects:
+        facts["suspects"] = f"{queue.suspects}, with which a worker has died; they start in groups"
     if queue.is_at_limit:
         facts["limit"] = "reached: no new messages are delivered until some are finished"
     if queue.busiest_key:

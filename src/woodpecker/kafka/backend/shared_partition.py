@@ -143,7 +143,11 @@ class QueueWorker:
         for handout in handouts:
             if acquired and handout.first <= acquired[-1].last_offset:
                 continue
-            if handout.is_suspect:
+            if (
+                handout.suspicion
+                and handout.suspicion.group == 1
+                and (handout.suspicion.is_alone or self.is_reserved)
+            ):
                 is_alone = is_only and self.is_reserved
                 self._worker.blame(handout.first, Blame.EVERYTHING if is_alone else Blame.EXPIRY)
             count = min(handout.deliveries, INT16_MAX)
@@ -194,7 +198,7 @@ class QueueWorker:
         )
         self.put_back()
         if is_clean and self.held:
-            self._worker.abandon(Loss.CLOSED, self._worker.held_ranges())
+            self._worker.abandon(Loss.QUIT, self._worker.held_ranges())
         self._worker.detach()
         # A fetch on another connection may be waiting.
         self._on_change(0, 0)

@@ -447,6 +447,7 @@ class Queue(Answer):
     holds_retention: bool
     busiest_key: str | None
     dead_letters_state: str = ""
+    suspects: int = 0
 
 
 class Subscription(Answer):

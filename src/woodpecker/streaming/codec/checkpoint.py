@@ -36,6 +36,7 @@ from woodpecker.streaming.core.tables.holds import Hold, Holder
 from woodpecker.streaming.core.tables.key_guards import KeyGuard
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.tables.participants import AbortedTxn, ClosedTxn, OpenTxn
+from woodpecker.streaming.core.tables.queues import needs_level_12
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn.records import PendingOffset, Target
 
@@ -247,7 +248,7 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
 def _format_of(fold: Fold) -> int:
     if fold.owners or fold.group_owners or fold.key_guards or fold.finished:
         return 9
-    if any(row.redriven for row in fold.queues.values()):
+    if any(map(needs_level_12, fold.queues.values())):
         return 9
     if fold.writes_from >= 0 or fold.holds or fold.releases:
         return 8

@@ -28,6 +28,7 @@ from woodpecker.streaming.core.access.grants import Rules, quotas_of
 from woodpecker.streaming.core.access.quotas import CHECK_QUOTA, QUOTA
 from woodpecker.streaming.core.channels import broadcasts, recovered_broadcasts
 from woodpecker.streaming.core.mirror.source import source_of
+from woodpecker.streaming.core.queues import delays
 from woodpecker.streaming.core.records import (
     BroadcastKey,
     BroadcastOptions,
@@ -231,6 +232,8 @@ class BroadcastManager:
             times.append(request.remember_s)
             if problem := broadcasts.problem_of(request.properties):
                 raise _refused(ErrorCode.INVALID, problem)
+            if delays.any_delayed([request.properties]):
+                raise _refused(ErrorCode.INVALID, delays.IN_BROADCAST)
         if not all(0 <= seconds <= broadcasts.REMEMBER_MAX_S for seconds in times):
             text = f"a key can be remembered for 1 to {broadcasts.REMEMBER_MAX_S} seconds"
             raise _refused(ErrorCode.INVALID, text)

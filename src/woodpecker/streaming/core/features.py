@@ -24,6 +24,7 @@
        partitions with conditional writes take only their own keys; compaction follows moved keys;
        subscriptions, queues, groups and replicas have owners; the permissions ``use`` and ``save``;
        finished channels
+       messages with ``deliver_after_s``, and the timetables of queues
 =====  =======================================================================================
 
 A new store begins at the newest level, and the level is never lowered. This version serves stores from
@@ -67,6 +68,8 @@ MOVED_KEYS = 12
 GUARDED_DELETIONS = 12
 # An older leader could not read the record that finishes a channel.
 FINISHES = 12
+# An older leader would deliver delayed jobs at once, and could not read a queue's timetable [C1610].
+DELAYED_JOBS = 12
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

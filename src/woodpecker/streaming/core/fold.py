@@ -32,6 +32,7 @@ from woodpecker.streaming.core.features import (
     CONDITIONS,
     COPIES_BY_PARTITION,
     COUNTING,
+    DELAYED_JOBS,
     REVERTS,
     SESSION_SWEEPS,
     SUBSCRIPTIONS_IN_LOG,
@@ -372,7 +373,8 @@ class Fold:
 
     def _apply_consumer(self, meta: BatchMeta, body: _ConsumerRecord) -> None:
         if isinstance(body, QueueRecord):
-            self.queues.apply(body, meta.tick, self.vchannels)
+            packs = self.features >= DELAYED_JOBS
+            self.queues.apply(body, meta.tick, self.vchannels, packs=packs)
         elif isinstance(body, SubscriptionRecord):
             self.subscriptions.apply(body, meta.end, self.vchannels)
         elif isinstance(body, ChangeHold):

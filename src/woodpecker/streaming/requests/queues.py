@@ -46,6 +46,7 @@ class QueueReport:
     trouble: str = ""
     done: Position | None = None
     closed: Sequence[int] = ()
+    suspects: int = 0
     owner: str = ""
 
 

@@ -82,20 +82,22 @@ class ProduceHello(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ..., splits: _Optional[int] = ...) -> None: ...
 
 class ProduceReady(_message.Message):
-    __slots__ = ("credit_bytes", "rate_bytes_s", "batch_max_bytes", "message_max_bytes", "judges_conditions", "guards_keys")
+    __slots__ = ("credit_bytes", "rate_bytes_s", "batch_max_bytes", "message_max_bytes", "judges_conditions", "guards_keys", "knows_delays")
     CREDIT_BYTES_FIELD_NUMBER: _ClassVar[int]
     RATE_BYTES_S_FIELD_NUMBER: _ClassVar[int]
     BATCH_MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
     JUDGES_CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     GUARDS_KEYS_FIELD_NUMBER: _ClassVar[int]
+    KNOWS_DELAYS_FIELD_NUMBER: _ClassVar[int]
     credit_bytes: int
     rate_bytes_s: int
     batch_max_bytes: int
     message_max_bytes: int
     judges_conditions: bool
     guards_keys: bool
-    def __init__(self, credit_bytes: _Optional[int] = ..., rate_bytes_s: _Optional[int] = ..., batch_max_bytes: _Optional[int] = ..., message_max_bytes: _Optional[int] = ..., judges_conditions: bool = ..., guards_keys: bool = ...) -> None: ...
+    knows_delays: bool
+    def __init__(self, credit_bytes: _Optional[int] = ..., rate_bytes_s: _Optional[int] = ..., batch_max_bytes: _Optional[int] = ..., message_max_bytes: _Optional[int] = ..., judges_conditions: bool = ..., guards_keys: bool = ..., knows_delays: bool = ...) -> None: ...
 
 class Attach(_message.Message):
     __slots__ = ("session", "producer", "epoch", "vcid")

@@ -20,6 +20,7 @@ from woodpecker.log.rules.manifest import Manifest
 from woodpecker.streaming.core.backup.expiry import AgeLimits
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.splits.layout import holders_of, log_of
+from woodpecker.streaming.core.tables.queues import finished_ranges
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
@@ -137,7 +138,7 @@ def _progress(fold: Fold, vcid: int) -> Mapping[str, object]:
     for key in fold.subscriptions.keys_of(vcid):
         found[key[1]] = fold.subscriptions[key].acknowledged
     for key in fold.queues.keys_of(vcid):
-        found[key[1]] = fold.queues[key].first, fold.queues[key].finished
+        found[key[1]] = fold.queues[key].first, finished_ranges(fold.queues[key])
     return found
 
 

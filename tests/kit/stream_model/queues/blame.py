@@ -6,6 +6,7 @@ started. The program is restarted whenever it ends.
 What must hold:
 
 - A good job is never given up [C140].
+- A clean close makes no suspect.
 - From every state, the good jobs can be finished and the bad ones given up, even beside a job that
   never ends.
 """
@@ -14,13 +15,13 @@ from collections.abc import Callable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
-from tests.kit.model.checker import Model
+from tests.kit.model.checker import Broken, Model
 from tests.kit.stream_model.queues import steps
 from tests.kit.stream_model.queues.state import Engine, Engines, Offsets
 
 from woodpecker.streaming.core.queues.deliveries import NEVER, Deliveries
 from woodpecker.streaming.core.queues.records import Disposition, QueueRow, QueueSettings
-from woodpecker.streaming.core.queues.rules import Blame, Loss, WorkerTerms
+from woodpecker.streaming.core.queues.rules import Blame, Lock, Loss, WorkerTerms
 from woodpecker.streaming.core.queues.spans import Ranges, merged
 
 WORKER = 0
@@ -95,11 +96,11 @@ class BlameModel(Model[BlameState]):
         for first, end, lock in self._engines[state.engine].locked:
             for offset in range(first, end):
                 if offset in state.running:
-                    yield from self._ends(state, offset, is_suspect=lock.is_alone)
+                    yield from self._ends(state, offset, is_suspect=_is_alone(lock))
                 elif not state.is_alone:
                     yield (
                         f"job {offset} starts",
-                        self._started(state, offset, is_suspect=lock.is_alone),
+                        self._started(state, offset, is_suspect=_is_alone(lock)),
                     )
         if state.accidents:
             yield from self._accidents(state._replace(accidents=state.accidents - 1))
@@ -126,7 +127,10 @@ class BlameModel(Model[BlameState]):
                 yield f"job {offset} kills the program", self._after(_idle(state), _disconnect, ())
 
     def _accidents(self, state: BlameState) -> Moves:
-        yield "the program closes cleanly", self._closed(state, Loss.CLOSED)
+        closed = self._closed(state, Loss.CLOSED)
+        if self._engines[closed.engine].suspects > self._engines[state.engine].suspects:
+            raise Broken("a clean close makes a suspect", move="the program closes cleanly")
+        yield "the program closes cleanly", closed
         # For a worker that reports nothing, a suspect counts as running as soon as it is sent.
         locked = self._engines[state.engine].locked
         kept = _ranges(state.running) if self._reports_running else merged(locked)
@@ -150,6 +154,10 @@ class BlameModel(Model[BlameState]):
 def is_settled(model: BlameModel, state: BlameState) -> bool:
     """Return whether every job that can end is finished or given up."""
     return len(state.finished | state.dead) == len(model.jobs) - model.jobs.count(JobKind.ENDLESS)
+
+
+def _is_alone(lock: Lock) -> bool:
+    return lock.suspicion is not None and lock.suspicion.is_alone
 
 
 def _idle(state: BlameState) -> BlameState:

@@ -22,7 +22,7 @@ from woodpecker.streaming.core.queues.records import (
     QueueSettings,
     ReopenJobs,
 )
-from woodpecker.streaming.core.queues.rules import Blame, Lock, Loss, WorkerTerms
+from woodpecker.streaming.core.queues.rules import Blame, Lock, Loss, Waiting, WorkerTerms
 from woodpecker.streaming.core.queues.spans import Range, Ranges
 from woodpecker.streaming.core.tables.queues import QueueTable
 
@@ -75,10 +75,10 @@ class ForgetsHoles(Engine):
 class MixesGenerations(QueueTable):
     """Mutant: the fold applies progress from before a reset."""
 
-    def apply(self, record: QueueRecord, tick: int, channels: Container[int]) -> None:
+    def apply(self, record: QueueRecord, tick: int, channels: Container[int], **more: bool) -> None:
         if isinstance(record, QueueProgress):
             record = replace(record, generation=self[record.channel, record.name].generation)
-        super().apply(record, tick, channels)
+        super().apply(record, tick, channels, **more)
 
 
 class BlamesAllItHeld(Engine):
@@ -115,9 +115,36 @@ class NeverBlames(Engine):
     def gives_up(self, lock: Lock, loss: Loss) -> bool:
         return False
 
-    def _lose(self, first: int, end: int, lock: Lock, loss: Loss) -> None:
-        # The count must not grow, or there would be no end of states.
-        super()._lose(first, end, replace(lock, deliveries=1), loss)
+
+class NeverHalves(Engine):
+    """Mutant: suspects stay in one group, however many workers die."""
+
+    def _come_back(self, first: int, end: int, waiting: Waiting) -> None:
+        suspicion = waiting.suspicion and replace(waiting.suspicion, group=3)
+        super()._come_back(first, end, replace(waiting, suspicion=suspicion))
+
+
+class ForgetsTimes(Engine):
+    """Mutant: a new leader takes all delayed messages to be due."""
+
+    def __init__(self, row: QueueRow, **more: Any) -> None:
+        super().__init__(row, **more)
+        self._make_ready(self.delayed.take([(0, NEVER)]))
+        self.reclaim_until_ms = 0
+
+
+class ForgetsTimetable(Engine):
+    """Mutant: a new leader takes the delayed messages to be finished."""
+
+    def __init__(self, row: QueueRow, **more: Any) -> None:
+        super().__init__(replace(row, delayed=()), **more)
+
+
+class DelaysBehindItsKey(Engine):
+    """Mutant: a delayed message waits only for its time, and not for earlier ones of its key."""
+
+    def _admit_delayed(self, first: int, times: Sequence[int], scan_seq: int) -> None:
+        self._start_waiting([(first, first + 1, Waiting(0, scan_seq, times[0]))])
 
 
 class WaitsForAnIdleWorker(Engine):
@@ -155,9 +182,9 @@ class RedrivesLast(Engine):
 class ReopensInMemory(QueueTable):
     """Mutant: the log keeps a redriven job finished."""
 
-    def apply(self, record: QueueRecord, tick: int, channels: Container[int]) -> None:
+    def apply(self, record: QueueRecord, tick: int, channels: Container[int], **more: bool) -> None:
         before = self[record.channel, record.name]
-        super().apply(record, tick, channels)
+        super().apply(record, tick, channels, **more)
         if isinstance(record, ReopenJobs):
             redriven = self[record.channel, record.name].redriven
             self[record.channel, record.name] = replace(before, redriven=redriven)
@@ -211,6 +238,11 @@ QUEUES = cases.Part(
             Setup(keys=ONE, settings=THRICE, returns=3, takeovers=2),
         ),
         _world("created late and reset", Setup(keys=ONE, starts_late=True, resets=1)),
+        _world("a delayed message", Setup(keys=ONE, delayed=(0,), takeovers=2)),
+        _world(
+            "one key, both delayed",
+            Setup(keys=ONE_KEY, delayed=(0, 1), settings=ORDERED, returns=0),
+        ),
         _world("one key", Setup(keys=ONE_KEY, settings=ORDERED)),
         _world(
             "one key with a gap, at the limit, no dead-letter channel",
@@ -230,6 +262,13 @@ QUEUES = cases.Part(
         _blame_mutant("given up for a clean close", TakesCloseForCrash),
         _blame_mutant("given up for a reconnect", AwaitsNoReconnect),
         _blame_mutant("crashing job never given up", NeverBlames),
+        _blame_mutant("suspects never halved", NeverHalves),
+        _mutant("delay forgotten", Setup(keys=ONE, delayed=(0,), deliveries=ForgetsTimes)),
+        _mutant("timetable forgotten", Setup(keys=ONE, delayed=(0,), deliveries=ForgetsTimetable)),
+        _mutant(
+            "delayed message overtakes its key",
+            Setup(keys=ONE_KEY, delayed=(1,), settings=ORDERED, deliveries=DelaysBehindItsKey),
+        ),
         _blame_mutant("suspect waits without a limit", WaitsForAnIdleWorker, ONE_HANGS, 0),
         _redrive_mutant("redrive not stored", (1,), 1, table=ReopensInMemory),
         _redrive_mutant("turn of a redrive forgotten", (1, 1), 1, deliveries=ForgetsTurns),

@@ -11,6 +11,7 @@ What must hold:
 - A confirmed acknowledgement is never undone, and a dead letter is not delivered again.
 - One leader never lets two workers hold a message, or two messages of one key.
 - A key's next message is delivered only when the earlier ones are durably closed.
+- A message with a delay is not delivered before its time.
 - From every state, well-behaved workers can finish everything under the current leader.
 """
 
@@ -40,6 +41,7 @@ from woodpecker.streaming.core.queues.records import (
     StartQueue,
     in_parts,
 )
+from woodpecker.streaming.core.tables.queues import finished_ranges
 
 Moves = Iterator[tuple[Any, State]]
 ACK, NACK, REJECT, EXTEND, RELEASE = Disposition
@@ -108,7 +110,7 @@ class QueueModel(Model[State]):
         return table[VCID, NAME]
 
     def _finished(self, row: QueueRow) -> Offsets:
-        return frozenset(range(row.first)).union(*(range(*one) for one in row.finished))
+        return frozenset(range(row.first)).union(*(range(*one) for one in finished_ranges(row)))
 
     def _starting(self, state: State, first: int) -> State:
         record = StartQueue(channel=VCID, name=NAME, settings=self.setup.settings, first=first)
@@ -148,10 +150,11 @@ class QueueModel(Model[State]):
     def _leader_moves(self, state: State) -> Moves:
         step, engine = self._engines.step, self._engines[state.engine]
         if self._may_read(state.engine, state.end):
-            number, _ = step(state.engine, steps.read, self.setup.keys)
+            number, _ = step(state.engine, steps.read, self.setup.keys, self.setup.delayed)
             yield "the leader reads a message", state._replace(engine=number)
         if engine.due_ms <= LATER_MS:
-            yield "time passes", state._replace(engine=step(state.engine, steps.wait)[0])
+            number, _ = step(state.engine, steps.wait)
+            yield "time passes", state._replace(engine=number, is_later=bool(self.setup.delayed))
         is_writing = any(isinstance(record, QueueProgress) for record, _ in state.writing)
         if engine.has_progress and not is_writing:
             number, record = step(state.engine, steps.gather)
@@ -187,6 +190,8 @@ class QueueModel(Model[State]):
 
     def _harm_of(self, state: State, worker: int, offset: int) -> str | None:
         keys, row = self.setup.keys, state.row
+        if offset in self.setup.delayed and not state.is_later:
+            return "a message is delivered before its time"
         if offset in state.confirmed:
             return "a message is delivered after its acknowledgement was confirmed"
         if offset in state.letters and self.setup.settings.dead_letters:
@@ -312,6 +317,8 @@ class QueueModel(Model[State]):
         row, seen = state.row, state.seen
         if state.engine != NO_ENGINE:
             seen |= self._still_delivered(state.engine, state.end)
+            if not state.is_later:
+                seen = frozenset(one for one in seen if one[1] not in self.setup.delayed)
         return state._replace(
             engine=NO_ENGINE if row is None else self._engine_for(row, state.end),
             writing=(),
@@ -326,7 +333,7 @@ class QueueModel(Model[State]):
         step, seen = self._engines.step, set[int]()
         number, _ = step(number, steps.wait)
         while self._engines[number].next_unread < end:
-            number, _ = step(number, steps.read, self.setup.keys)
+            number, _ = step(number, steps.read, self.setup.keys, self.setup.delayed)
         engine = self._engines[number]
         for first, stop, _ in (*engine.ready, *engine.alone):
             seen.update(range(first, stop))

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from woodpecker.streaming.core.queues.deliveries import Deliveries
 from woodpecker.streaming.core.queues.records import QueueRecord, QueueRow, QueueSettings
-from woodpecker.streaming.core.queues.rules import Lock, WorkerTerms
+from woodpecker.streaming.core.queues.rules import FREE_DEATHS, Lock, Waiting, WorkerTerms
 from woodpecker.streaming.core.tables.queues import QueueTable
 
 Offsets = frozenset[int]
@@ -20,7 +20,15 @@ TWICE = QueueSettings(max_deliveries=2, dead_letters="failed")
 
 
 class Engine(Deliveries):
-    """Ends all waits at one time, and gives all dead letters the same reason and count."""
+    """Ends all waits at one time, and gives all dead letters the same reason and count.
+
+    It isolates suspects at their second death, because the deaths in between add nothing new.
+    """
+
+    def _come_back(self, first: int, end: int, waiting: Waiting) -> None:
+        if (suspicion := waiting.suspicion) is not None:
+            suspicion = replace(suspicion, deaths=max(suspicion.deaths, FREE_DEATHS))
+        super()._come_back(first, end, replace(waiting, suspicion=suspicion))
 
     def end_of_wait(self, now_ms: int) -> int:
         return LATER_MS
@@ -35,11 +43,13 @@ class Setup:
 
     Attributes:
         keys: the key of each message that the channel will ever have.
+        delayed: the offsets of the messages that were sent with a delay.
         returns: how often a message may come back, by a nack, a rejection or a lost lock.
         limit: the most unfinished messages that the queue takes in.
     """
 
     keys: tuple[int | None, ...] = (None, None)
+    delayed: tuple[int, ...] = ()
     settings: QueueSettings = TWICE
     workers: tuple[WorkerTerms, ...] = (WorkerTerms(), WorkerTerms())
     returns: int = 1
@@ -71,6 +81,7 @@ class State(NamedTuple):
         holders: by offset, the worker that the current leader has granted the lock.
         acked: acknowledgements that the leader has accepted. ``confirmed`` are those it answered.
         letters: the messages that are durable in the dead-letter channel, or may be dropped.
+        is_later: the time of the delayed messages has come.
         is_calm: from now on nothing fails, and workers acknowledge what they hold.
     """
 
@@ -87,6 +98,7 @@ class State(NamedTuple):
     acked: Offsets = frozenset()
     confirmed: Offsets = frozenset()
     letters: Offsets = frozenset()
+    is_later: bool = False
     is_calm: bool = False
 
 

@@ -13,13 +13,15 @@ VCID, NAME = 1, "jobs"
 SOON_MS = 1  # a lock that is about to expire ends then
 
 
-def read(engine: Deliveries, keys: tuple[int | None, ...]) -> None:
+def read(engine: Deliveries, keys: tuple[int | None, ...], delayed: tuple[int, ...] = ()) -> None:
     """Read the next offset of the channel."""
     offset = engine.next_unread
     if keys[offset] == GAP:
         engine.skip(offset, offset + 1)
     else:
-        engine.admit(offset, offset + 1, keys=[keys[offset]])
+        engine.admit(
+            offset, offset + 1, keys=[keys[offset]], due_ms=[LATER_MS] * (offset in delayed)
+        )
 
 
 def deliver(engine: Deliveries, worker: int, credit: int) -> range:

@@ -282,13 +282,14 @@ async def test_a_job_that_kills_workers_takes_no_job_of_another_partition_with_i
             for name in NAMES:
                 town.network.snap(CLIENT, name)
 
-        # Every job loses its first worker, and then has one delivery left.
-        async with worker(channel, max_deliveries=2) as jobs:
-            held = []
-            while len(held) < 4:
-                held += await jobs.take()
-            crash()
-        await asyncio.sleep(1)
+        # Every job loses four workers, and is then isolated for its last delivery.
+        for _ in range(4):
+            async with worker(channel, max_deliveries=2) as jobs:
+                held = []
+                while len(held) < 4:
+                    held += await jobs.take()
+                crash()
+            await asyncio.sleep(1)
         async with worker(channel, prefetch=prefetch) as jobs:
             (killer,) = await jobs.take()
             await asyncio.sleep(0.05)

@@ -50,7 +50,8 @@ async def test_an_exception_costs_only_the_job_that_raises_it(limit, partitions)
                 done.update(int(message.payload) for message in batch)
 
     async with a_channel(60, partitions) as (_, channel):
-        assert await restart(program) == max(limit, 2)
+        # It takes as many crashes as halve a batch to one job, and at least five.
+        assert await restart(program) == (7 if partitions == 1 else 5)
         assert (done, await dead_of(channel)) == (set(range(60)) - {10}, 1)
 
 
@@ -75,7 +76,7 @@ async def test_an_exception_does_not_cost_the_jobs_of_other_tasks(job_s):
                 tasks.create_task(task(jobs))
 
     async with a_channel(20, partitions=3) as (_, channel):
-        await restart(program, most=5)
+        await restart(program)
         assert (done, await dead_of(channel)) == (set(range(20)) - {2}, 1)
 
 
@@ -93,9 +94,10 @@ def test_the_blocking_api_tells_an_exception_from_a_clean_close():
             with worker(channel, max_deliveries=2, dead_letters="") as jobs:
                 next(jobs)
         assert channel.describe_queue("w").dead == 0
-        with suppress(Crash), worker(channel) as jobs:
-            raise Crash(next(jobs))
-        assert channel.describe_queue("w").dead == 1
+        for dead in (0, 0, 0, 0, 1):
+            with suppress(Crash), worker(channel) as jobs:
+                raise Crash(next(jobs))
+            assert channel.describe_queue("w").dead == dead
 
 
 @on_virtual_time
@@ -123,16 +125,16 @@ async def test_a_clean_close_does_not_cost_a_taken_job_its_last_delivery():
 
 
 @on_virtual_time
-async def test_a_job_on_which_every_worker_quits_is_given_up_in_the_end():
-    async def program():
-        async with worker(channel, max_deliveries=2) as jobs:
-            batch = await jobs.take(timeout_s=3)
-        if any(message.payload == b"0" for message in batch):
-            raise Crash
-
+async def test_neither_a_clean_close_nor_a_nack_makes_a_suspect():
     async with a_channel(3) as (_, channel):
-        await restart(program)
-        assert (set(await drain(channel)), await dead_of(channel)) == ({1, 2}, 1)
+        for turn in range(12):
+            async with worker(channel, max_deliveries=7, prefetch=3) as jobs:
+                batch = await jobs.take(timeout_s=3)
+                assert len(batch) == 3
+                if turn < 5:
+                    await jobs.nack(batch)
+            assert (await channel.describe_queue("w")).suspects == 0
+        assert await drain(channel) == {0: 7, 1: 7, 2: 7}
 
 
 @on_virtual_time
@@ -158,8 +160,11 @@ async def test_a_job_that_runs_alone_for_the_last_time_survives_a_reconnect():
     async with a_town() as (town, client):
         channel = await client.create_channel("jobs")
         await fill(channel, 1)
-        async with worker(channel, max_deliveries=2) as jobs:
-            await anext(jobs)
+        for _ in range(4):
+            with suppress(Crash):
+                async with worker(channel, max_deliveries=2) as jobs:
+                    raise Crash(await anext(jobs))
+        async with worker(channel) as jobs:
             last = await anext(jobs)
             disconnect(town)
             await asyncio.sleep(20)

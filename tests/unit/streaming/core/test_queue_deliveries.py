@@ -20,7 +20,7 @@ from woodpecker.streaming.core.queues.records import (
 )
 from woodpecker.streaming.core.queues.rules import WorkerTerms
 from woodpecker.streaming.core.queues.spans import Spans, merged, missing
-from woodpecker.streaming.core.tables.queues import QueueTable, progressed
+from woodpecker.streaming.core.tables.queues import QueueTable, finished_ranges, progressed
 from woodpecker.streaming.node.sequencer import COLUMN_MAX_BYTES
 
 ACK, NACK, REJECT, EXTEND, RELEASE = Disposition
@@ -140,6 +140,7 @@ def test_a_new_leader_waits_for_workers_to_reclaim():
 def test_a_message_that_crashes_workers_dies_alone(max_deliveries):
     world = World([None] * 6, max_deliveries=max_deliveries, dead_letters="dead")
     while got := world.take(1):
+        world.wait(1)
         if 3 in got:
             world.state.detach(1)
             world.state.attach(1, WorkerTerms())
@@ -232,7 +233,7 @@ def test_whatever_workers_do_every_message_ends_once_and_in_order(seed, is_order
 
     def take(worker, count):
         row = world.row
-        closed = {*range(row.first), *offsets(row.finished), *offsets(row.rejected)}
+        closed = {*range(row.first), *offsets(finished_ranges(row)), *offsets(row.rejected)}
         locked = set(offsets(world.state.locked))
         got = world.take(worker, count)
         for offset in got:
@@ -266,7 +267,7 @@ def test_whatever_workers_do_every_message_ends_once_and_in_order(seed, is_order
         state = world.state
         maps = (state.ready, state.alone, state.delayed, state.blocked, state.locked)
         everywhere = [at for one in (*maps, state.rejecting, state.rejected) for at in offsets(one)]
-        assert len(everywhere) == len(set(everywhere)) == state.unfinished
+        assert len(everywhere) == len(set(everywhere)) == state.unfinished + state.delayed.count
         assert sum(state.held.values()) == state.locked.count
         assert state.copy().state() == state.state()
     for _ in range(100):

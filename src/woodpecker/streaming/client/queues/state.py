@@ -17,7 +17,10 @@ class QueueState:
             includes every offset that the queue has not read yet, even one that holds a transaction
             marker or a filtered, aborted or compacted message.
         running: The number of messages that workers hold, including prefetched ones.
-        delayed: The number of messages that wait for the delay of a ``nack``.
+        delayed: The number of messages that wait for their time, after a ``nack`` or because they
+            were sent with ``deliver_after_s``. The latter count as waiting until the queue has read
+            them, which it does when a worker asks for messages.
+        suspects: The number of waiting and running messages with which a worker has died.
         dead: The number of messages that were ever sent to the dead-letter channel or dropped.
         rejected: The number of dead letters that have yet to be written to the dead-letter channel.
         trouble: The reason why dead letters cannot be sent to their channel, or an empty string.
@@ -46,6 +49,7 @@ class QueueState:
     ordered: Literal["key"] | None
     holds_retention: bool
     busiest_key: str | None = None
+    suspects: int = 0
 
 
 def state_of(report: QueueReport) -> QueueState:
@@ -54,6 +58,7 @@ def state_of(report: QueueReport) -> QueueState:
         waiting=report.waiting,
         running=report.running,
         delayed=report.delayed,
+        suspects=report.suspects,
         dead=report.dead,
         rejected=report.rejected,
         trouble=report.trouble,
@@ -75,6 +80,7 @@ def total_of(parts: Sequence[QueueState]) -> QueueState:
         waiting=sum(part.waiting for part in parts),
         running=sum(part.running for part in parts),
         delayed=sum(part.delayed for part in parts),
+        suspects=sum(part.suspects for part in parts),
         dead=sum(part.dead for part in parts),
         rejected=sum(part.rejected for part in parts),
         trouble=next((part.trouble for part in parts if part.trouble), ""),

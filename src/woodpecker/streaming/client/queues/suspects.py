@@ -1,8 +1,9 @@
 """Finds out whether a job is the cause of its worker's failures.
 
-A queue sends a suspect to a worker that holds nothing else, but it knows only its own partition, and
-cannot tell a prefetched message from a running one. The client therefore runs a suspect alone among
-all partitions, and tells the leader before it does [C140].
+The leader halves the groups of suspects, and this module sees only those that are left alone.
+A queue sends such a suspect to a worker that holds nothing else, but it knows only its own
+partition, and cannot tell a prefetched message from a running one. The client therefore runs the
+suspect alone among all partitions, and tells the leader before it does [C140].
 """
 
 # ruff: noqa: SLF001  the private fields of messages belong to the client

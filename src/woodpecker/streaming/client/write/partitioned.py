@@ -31,6 +31,7 @@ from woodpecker.streaming.client.write.conditions import (
     home_of,
     may_precede_growth,
 )
+from woodpecker.streaming.client.write.delays import with_delay
 from woodpecker.streaming.client.write.names import fence_other_form, numbered
 from woodpecker.streaming.client.write.producer import Producer, Transaction
 from woodpecker.streaming.client.write.session import ProducerSession
@@ -205,8 +206,13 @@ class PartitionedProducer(Producer):
         ephemeral: bool = False,
         unchanged_since: Since | EllipsisType = ...,
         reads: Reads = (),
+        deliver_after_s: float | None = None,
     ) -> list[Position]:
         """See ``Producer``. Raises: InvalidRequest: they are of several partitions."""
+        if deliver_after_s is not None:
+            messages = map(
+                as_message, with_delay(as_items(messages, self._env.settings), deliver_after_s)
+            )
         if unchanged_since is not ... or reads != ():
             return await super().send_many(
                 messages, ephemeral=ephemeral, unchanged_since=unchanged_since, reads=reads

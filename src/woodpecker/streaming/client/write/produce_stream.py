@@ -17,8 +17,10 @@ from woodpecker.streaming.client.connection.routing import Route
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.client.write import merging
+from woodpecker.streaming.client.write.delays import has_delay
 from woodpecker.streaming.client.write.in_flight import CUT_BYTES, RETRY_MS, BatchVerdict, Draft
 from woodpecker.streaming.client.write.session import AttachState, ProducerSession
+from woodpecker.streaming.core.queues import delays
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.write.condition_columns import BELOW_LEVEL
 from woodpecker.streaming.frames import (
@@ -61,7 +63,7 @@ class _Link:
             ready.batch_max_bytes or merging.MOST_BYTES,
             ready.message_max_bytes or merging.MOST_BYTES,
         )
-        self.guards_keys = ready.guards_keys
+        self.guards_keys, self.knows_delays = ready.guards_keys, ready.knows_delays
         self.out_bytes = 0
         self.next_at_ms = 0.0  # when the rate allows the next new batch
         # Once this is set, nothing more is sent, and the link only waits for responses.
@@ -323,6 +325,10 @@ class ProduceLane:
             link.next_at_ms = max(now_ms, link.next_at_ms) + took_ms
         session.window.sent(draft)
         link.launched(session.number, draft.size_bytes)
+        if not link.knows_delays and any(map(has_delay, draft.messages)):
+            # The queues of an older leader would deliver them at once.
+            self._refuse(link, session, draft, delays.BELOW_LEVEL)
+            return None
         if not draft.conditions:
             return draft.frame(session.number, session.vcid, session.grant_tick)
         frame = draft.conditional_frame(
@@ -331,9 +337,13 @@ class ProduceLane:
         if link.guards_keys or not frame.needs_agreement:
             return frame
         # An older leader would judge the conditions without that agreement.
-        refused = BatchRefused(session=session.number, sequence=draft.sequence, refusal=BELOW_LEVEL)
-        self._on_refused(link, refused)
+        self._refuse(link, session, draft, BELOW_LEVEL)
         return None
+
+    def _refuse(self, link: _Link, session: ProducerSession, draft: Draft, why: Refusal) -> None:
+        self._on_refused(
+            link, BatchRefused(session=session.number, sequence=draft.sequence, refusal=why)
+        )
 
     # --- responses ---
 

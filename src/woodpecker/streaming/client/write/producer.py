@@ -37,6 +37,7 @@ from woodpecker.streaming.client.messages import (
 )
 from woodpecker.streaming.client.write.byte_semaphore import Readiness
 from woodpecker.streaming.client.write.conditions import Condition, Reads, Since, condition_of
+from woodpecker.streaming.client.write.delays import with_delay
 from woodpecker.streaming.client.write.failed_keys import FailedKeys
 from woodpecker.streaming.client.write.in_flight import NO_TXN
 from woodpecker.streaming.client.write.large import send_large
@@ -206,6 +207,7 @@ class Producer:
         ephemeral: bool = False,
         unchanged_since: Since | EllipsisType = ...,
         reads: Reads = (),
+        deliver_after_s: float | None = None,
     ) -> Position | Any:  # noqa: ANN401 -- None if ephemeral; other callers need no check for it
         """Send one message, and return its position once it is durable.
 
@@ -223,6 +225,9 @@ class Producer:
                 bookmark, or after the message at this position. The message must be stored, and
                 have at most 4 MiB. You need the permission to read too.
             reads: Further keys of the same partition that must be unchanged, or ``"all"``.
+            deliver_after_s: Shared subscriptions deliver the message no earlier than this long
+                after it was stored, up to 366 days. Other readers get it at once. It needs feature
+                level 12.
         Raises:
             Conflict: A key has changed, or that cannot be ruled out. Nothing was written.
             InvalidRequest: The message or its condition is invalid.
@@ -238,6 +243,8 @@ class Producer:
             Closed: The producer is not open, or has ended.
         """
         message = item_of(payload, key, properties, type)
+        if deliver_after_s is not None:
+            (message,) = with_delay([message], deliver_after_s)
         if unchanged_since is not ... or reads != ():
             return await self._send_if([message], None, unchanged_since, reads, ephemeral=ephemeral)
         part = self if self._route is None else self._route(message)
@@ -267,15 +274,18 @@ class Producer:
         ephemeral: bool = False,
         unchanged_since: Since | EllipsisType = ...,
         reads: Reads = (),
+        deliver_after_s: float | None = None,
     ) -> list[Position]:
         """Send messages atomically, and return their consecutive positions once they are durable.
 
         The batch may hold up to 16 MiB and 100,000 messages. In a channel with several partitions,
         all messages of the batch must have the same key. An ephemeral batch returns an empty list.
-        Conditions, errors and cancellation work as in ``send``. With ``unchanged_since``, the batch
-        may have several keys of one partition, and 10,000 messages and reads together.
+        Conditions, delays, errors and cancellation work as in ``send``. With ``unchanged_since``, the
+        batch may have several keys of one partition, and 10,000 messages and reads together.
         """
         batch = as_items(messages, self._env.settings)
+        if deliver_after_s is not None:
+            batch = with_delay(batch, deliver_after_s)
         if unchanged_since is not ... or reads != ():
             written: list[Position] = await self._send_if(
                 batch, len(batch), unchanged_since, reads, ephemeral=ephemeral
@@ -303,6 +313,7 @@ class Producer:
         type: str | None = None,
         unchanged_since: Since | EllipsisType = ...,
         reads: Reads = (),
+        deliver_after_s: float | None = None,
     ) -> asyncio.Future[Position]:
         """Queue one message, and return a future that gives its position once it is durable.
 
@@ -323,6 +334,8 @@ class Producer:
                 message.
         """
         message = item_of(payload, key, properties, type)
+        if deliver_after_s is not None:
+            (message,) = with_delay([message], deliver_after_s)
         future = self.session.new_future()
         if unchanged_since is ... and reads == ():
             self._submit(future, message)
@@ -556,6 +569,7 @@ class Transaction:
         key: Text | None = None,
         properties: PropertyInput | None = None,
         type: str | None = None,
+        deliver_after_s: float | None = None,
     ) -> None:
         """Add one message, and wait until it is stored. It gets its position at the commit.
 
@@ -568,11 +582,16 @@ class Transaction:
             Aborted: The transaction was aborted. Run all of it again.
         """
         message = item_of(payload, key, properties, type)
+        if deliver_after_s is not None:
+            (message,) = with_delay([message], deliver_after_s)
         await self._send([message])
 
-    async def send_many(self, messages: Iterable[Payload | Message]) -> None:
+    async def send_many(
+        self, messages: Iterable[Payload | Message], *, deliver_after_s: float | None = None
+    ) -> None:
         """Add several messages, and wait until they are stored. It works like ``send``."""
-        await self._send(as_items(messages, self._producer._env.settings))  # noqa: SLF001  a class of this module
+        batch = as_items(messages, self._producer._env.settings)  # noqa: SLF001  a class of this module
+        await self._send(batch if deliver_after_s is None else with_delay(batch, deliver_after_s))
 
     async def _send(self, messages: list[Item]) -> None:
         if not messages:

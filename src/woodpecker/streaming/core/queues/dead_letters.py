@@ -16,6 +16,7 @@ from hashlib import blake2b
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules.ids import MAX_NAME_CHARS
 from woodpecker.streaming.core.message_ids import message_id
+from woodpecker.streaming.core.queues.delays import DELIVER_AFTER
 from woodpecker.streaming.core.values import Properties
 
 PREFIX = b"woodpecker.dead."
@@ -62,8 +63,8 @@ class Source:
 
 
 def original(properties: Properties) -> Properties:
-    """Return the properties without those that dead letters get."""
-    return tuple([pair for pair in properties if pair[0] not in _OWN])
+    """Return the properties without those that dead letters get, and without a delay."""
+    return tuple([pair for pair in properties if pair[0] not in _OWN and pair[0] != DELIVER_AFTER])
 
 
 def origin(

@@ -2,12 +2,13 @@
 
 It sees only offsets. The driver reads the channel and calls ``admit`` and ``skip``, sends what
 ``offer`` proposes and ``lock`` grants, writes what ``progress`` returns, and calls ``confirm`` when
-that is durable. ``queue_rules.py`` and ``queue_keys.py`` describe the rules.
+that is durable. ``rules.py`` and ``keys.py`` describe the rules.
 
 [C85] A native worker's late acknowledgement counts. Only the holder of the lock may do anything
 else with a message, and a Kafka client needs the lock to acknowledge as well.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from copy import copy
 from operator import attrgetter
@@ -25,8 +26,19 @@ from woodpecker.streaming.core.queues.records import (
     ReopenJobs,
     Return,
 )
-from woodpecker.streaming.core.queues.rules import NO_SEQ, Blame, Lock, Loss, Waiting, WorkerTerms
+from woodpecker.streaming.core.queues.rules import (
+    NO_SEQ,
+    Blame,
+    Lock,
+    Loss,
+    Suspicion,
+    Trial,
+    Waiting,
+    WorkerTerms,
+)
 from woodpecker.streaming.core.queues.spans import Range, Ranges, Spans, count_of, merged, missing
+from woodpecker.streaming.core.queues.timetable import Appointment, Timetable
+from woodpecker.streaming.core.tables.queues import finished_ranges
 
 NEVER = 1 << 63  # beyond every offset and time
 _SPANS = (
@@ -42,10 +54,13 @@ _SPANS = (
     "rejected",
 )
 _UNFINISHED = attrgetter(
-    *(f"{name}.count" for name in _SPANS if name not in ("unread", "redriven"))
+    *(f"{name}.count" for name in _SPANS if name not in ("unread", "redriven", "delayed"))
 )
 EXPIRED_RANGES = 5_000  # the most locks that one call of ``expire`` ends; the others stay due
-_DICTS = ("terms", "credit", "held", "silent", "reserved")
+DUE_PAGES = 20  # the same for the pages of the timetable
+FULL_MS = 1_000  # due messages stay in the timetable for this long while too many are unfinished
+_DICTS = ("terms", "credit", "held", "silent", "trials")
+_ALONE = Suspicion(rules.FREE_DEATHS + 1, 1)
 _LISTS = ("_finished", "_returned", "_rejected", "_dead")
 
 
@@ -63,15 +78,17 @@ class Deliveries:
         unread: not yet admitted from the channel. It includes all future offsets.
         redriven: in an ordered queue, not yet admitted because earlier ones of their key may be
             unread [C1601]. The value says whether an earlier leader may have delivered them.
-        ready, alone: ordinary messages and suspects that wait for a worker.
+        ready, alone: wait for a worker. ``alone`` has the isolated suspects.
         delayed, blocked: wait for their time, and for an earlier message of their key.
         orphaned: are given up at their deadline, unless their worker reconnects [C140].
         rejecting, rejected: dead letters before and after their record has become durable.
         credit: the workers that want messages, and how many. The first has the next turn.
         held: by worker, the number of its locks.
         silent: the workers that let a lock expire, and until when they are passed over.
-        reserved: the workers that hold a suspect, and until when they get nothing else, or 0.
-        drain_until_ms: until then suspects wait for a worker that holds nothing. It is ``NEVER``
+        trials: by worker, the group of suspects that it has started.
+        skew_ms: how far the clock of delays is ahead of the times that are passed in [C1610].
+        stores_suspicions: whether the log's level allows records to have them.
+        drain_until_ms: until then isolated ones wait for a worker that holds nothing. It is ``NEVER``
             before ``expire`` has started that wait, and 0 when the wait is over.
         due_ms: ``expire`` has nothing to do before this time.
     """
@@ -83,17 +100,15 @@ class Deliveries:
         still_open = missing(merged([*row.finished, *row.rejected]), row.first, NEVER)
         self.unread: Spans[None] = Spans((a, b, None) for a, b in still_open)
         self.redriven: Spans[bool] = Spans()
+        self.delayed = Timetable(row.delayed)
+        self.skew_ms, self.stores_suspicions = 0, True
         self.keys: KeyOrder | None = None
         if row.settings.is_ordered:
-            for first, end, _ in row.redriven:
-                self.unread.take(first, end)
-                self.redriven.put(first, end, value=True)
-            self.keys = KeyOrder(self.unread.copy())
-            self.keys.expect(row.redriven)
-        self.reclaim_until_ms = reclaim_until_ms if still_open[0][0] < inherited_end else 0
+            self._restore_order(row)
+        is_inherited = min(still_open[0][0], row.first if row.delayed else NEVER) < inherited_end
+        self.reclaim_until_ms = reclaim_until_ms if is_inherited else 0
         self.ready: Spans[Waiting] = Spans()
         self.alone: Spans[Waiting] = Spans()
-        self.delayed: Spans[Waiting] = Spans()
         self.blocked: Spans[Waiting] = Spans()
         self.locked: Spans[Lock] = Spans()
         self.orphaned: Spans[Lock] = Spans()
@@ -103,18 +118,27 @@ class Deliveries:
         self.credit: dict[int, int] = {}
         self.held: dict[int, int] = {}
         self.silent: dict[int, int] = {}
-        self.due_ms = self.reclaim_until_ms or NEVER
-        self.reserved: dict[int, int] = {}
+        self.due_ms = 0 if row.delayed else self.reclaim_until_ms or NEVER
+        self.trials: dict[int, Trial] = {}
         self.drain_until_ms = NEVER
         self._finished: list[Range] = []
         self._returned: list[tuple[int, int, Return]] = []
         self._rejected: list[tuple[int, int, Rejection]] = []
         self._dead: list[Range] = []
-        for first, end, back in row.returned:
+        for first, end, _ in row.returned:
             self.unread.take(first, end)
             self.redriven.take(first, end)
-            self._wait(first, end, Waiting(back.deliveries, NO_SEQ, back.due_ms, back.is_alone))
+        self._wait_all([(first, end, rules.waiting_of(back)) for first, end, back in row.returned])
         self._admit_redriven()
+
+    def _restore_order(self, row: QueueRow) -> None:
+        # The keys of delayed messages must be read too, because later ones wait for them.
+        closed = merged([*finished_ranges(row), *row.rejected, *row.redriven])
+        self.keys = KeyOrder(Spans((a, b, None) for a, b in missing(closed, row.first, NEVER)))
+        self.keys.expect(row.redriven)
+        for first, end, _ in row.redriven:
+            for a, b, _ in self.unread.take(first, end):
+                self.redriven.put(a, b, value=True)
 
     # --- reading the channel ---
 
@@ -125,7 +149,7 @@ class Deliveries:
 
     @property
     def unfinished(self) -> int:
-        """The number of messages that count towards the limit."""
+        """The number of messages that count towards the limit, which delayed ones do not."""
         return sum(_UNFINISHED(self))
 
     @property
@@ -133,10 +157,21 @@ class Deliveries:
         """The number of messages that a worker holds, or may come back for."""
         return self.locked.count + self.orphaned.count
 
+    @property
+    def suspects(self) -> int:
+        """The number of waiting and running messages with which a worker has died."""
+        maps = self.ready, self.alone, self.locked, self.orphaned
+        return sum(count_of(row for row in spans.rows if row[2].suspicion) for spans in maps)
+
     def admit(
-        self, first: int, end: int, scan_seq: int = NO_SEQ, keys: Sequence[int | None] = ()
-    ) -> None:
-        """Take in the messages from ``next_unread`` on. An ordered queue needs their keys."""
+        self, first: int, end: int, scan_seq: int = NO_SEQ, keys: Sequence[int | None] = (),
+        due_ms: Sequence[int] = (),
+    ) -> None:  # fmt: skip
+        """Take in the messages from ``next_unread`` on. An ordered queue needs their keys.
+
+        Args:
+            due_ms: for each message its time or 0, unless none of them has a delay.
+        """
         fresh = Waiting(0, scan_seq)
         if self.keys is not None:
             if self.keys.turns:
@@ -144,12 +179,30 @@ class Deliveries:
             else:
                 self.keys.add(first, end, keys)
         for a, b, _ in self.unread.take(first, end):
+            if due_ms:
+                self._admit_delayed(a, due_ms[a - first : b - first], scan_seq)
+                continue
             if self.keys is None:
                 self.ready.put(a, b, fresh)
                 continue
             for offset in range(a, b):
                 target = self.blocked if self.keys.is_blocked(offset) else self.ready
                 target.put(offset, offset + 1, fresh)
+
+    def _admit_delayed(self, first: int, times: Sequence[int], scan_seq: int) -> None:
+        # Only the first open message of a key may be recorded as returned [C88].
+        free = Spans[Waiting]()
+        for offset, due_ms in enumerate(times, first):
+            is_blocked = self.keys is not None and self.keys.is_blocked(offset)
+            (self.blocked if is_blocked else free).put(
+                offset, offset + 1, Waiting(0, scan_seq, due_ms)
+            )
+        self._start_waiting(free.rows)
+
+    def _start_waiting(self, rows: list[tuple[int, int, Waiting]]) -> None:
+        """Let new messages wait, and record their times, so that no later leader must read them."""
+        self._wait_all(rows)
+        self._returned += [(a, b, Return(0, new.due_ms)) for a, b, new in rows if new.due_ms]
 
     def _link_in_turns(
         self, order: KeyOrder, first: int, end: int, keys: Sequence[int | None]
@@ -196,18 +249,18 @@ class Deliveries:
             self.redriven,
             self.ready,
             self.alone,
-            self.delayed,
             self.blocked,
             self.orphaned,
         ):
             self._finished += [row[:2] for row in spans.take(first, end)]
+        self._finished += [row[:2] for row in self.delayed.take([(first, end)])]
 
     def is_overtaken_by(self, start: int) -> bool:
         """Whether it holds a message below the channel's start that has yet to be delivered [C1033]."""
-        waiting = self.unread, self.redriven, self.ready, self.alone, self.delayed, self.blocked
-        return self.settings.holds and any(
-            spans.rows and spans.rows[0][0] < start for spans in waiting
-        )
+        waiting = self.unread, self.redriven, self.ready, self.alone, self.blocked
+        lowest = [spans.rows[0][0] for spans in waiting if spans.rows]
+        lowest += [page.first for page in self.delayed.pages[:1]]
+        return self.settings.holds and min(lowest, default=NEVER) < start
 
     def count_waiting(self, start: int, end: int) -> int:
         """Return how many offsets between the channel's start and its end wait for a worker."""
@@ -246,31 +299,35 @@ class Deliveries:
         self.take_back(worker, (0, NEVER), return_by_ms)
         self.credit.pop(worker, None)
         self.silent.pop(worker, None)
+        self.trials.pop(worker, None)
         del self.terms[worker], self.held[worker]
 
     def take_back(self, worker: int, offsets: Range, return_by_ms: int) -> None:
         """Do the part of ``detach`` that concerns the locks in a range."""
-        for first, end, lock in self._unlock(worker, *offsets) if self.held[worker] else ():
+        held = self.held[worker]
+        for first, end, lock in self._unlock(worker, *offsets) if held else ():
             if return_by_ms and self.gives_up(lock, Loss.DISAPPEARED):
                 self.orphaned.put(first, end, replace(lock, deadline_ms=return_by_ms))
                 self.due_ms = min(self.due_ms, return_by_ms)
             else:
-                self._lose(first, end, lock, Loss.DISAPPEARED)
+                self._lose(first, end, lock, Loss.DISAPPEARED, held)
 
     def offer(self, start: int = 0) -> tuple[int, int, int, Waiting] | None:
         """Return whose turn it is and the lowest messages for them, from offset ``start`` on."""
         if self.reclaim_until_ms:
             return None
-        if self.alone.rows and (row := self.alone.first_from(start)):
+        # While a death is being blamed on one suspect, the others may be about to be cleared.
+        if self.alone.rows and not self.orphaned and (row := self.alone.first_from(start)):
             first = max(row[0], start)
             for worker in sorted(self.credit, key=self.held.__getitem__):
-                if self.may_take(worker, is_alone=True):
-                    return worker, first, first + 1, row[2]
+                if room := self._room_for_isolated(worker, row[2]):
+                    return worker, first, min(row[1], first + room), row[2]
         if row := self.ready.first_from(start):
             first = max(row[0], start)
             for worker, credit in self.credit.items():
-                if self.may_take(worker, is_alone=False):
-                    return worker, first, min(row[1], first + credit), row[2]
+                if self.may_take(worker):
+                    room = self._room_in_group(worker, row[2]) if row[2].suspicion else credit
+                    return worker, first, min(row[1], first + room), row[2]
         return None
 
     @property
@@ -279,26 +336,49 @@ class Deliveries:
         if self.reclaim_until_ms:
             return False
         for worker in self.credit:  # noqa: SIM110  a generator is slower, and this runs for each job
-            if self.may_take(worker, is_alone=False):
+            if self.may_take(worker):
                 return True
         return False
 
-    def may_take(self, worker: int, *, is_alone: bool) -> bool:
-        """Return whether a worker with credit may get a message now.
+    def may_take(self, worker: int) -> bool:
+        """Return whether a worker with credit may get a message of ``ready`` now.
 
-        While suspects wait, a worker must take one before it gets anything else. Under a steady
-        load no worker would otherwise ever hold nothing.
+        While isolated suspects wait, a worker must take some before it gets anything else. Under a
+        steady load no worker would otherwise ever hold nothing.
         """
-        if worker in self.silent and any(
+        if worker in self.silent and self._has_active_workers():
+            return False
+        if worker not in self.trials:
+            return not self.alone.rows or bool(self.orphaned)
+        trial = self.trials[worker]
+        if trial.suspicion.is_isolated:
+            return not trial.until_ms
+        return trial.held < trial.suspicion.group
+
+    def _has_active_workers(self) -> bool:
+        return any(
             other not in self.silent and (count or other in self.credit)
             for other, count in self.held.items()
-        ):
-            return False
-        if worker in self.reserved:
-            return not is_alone and not self.reserved[worker]
-        if is_alone:
-            return not self.held[worker] or not self.drain_until_ms
-        return not self.alone.rows
+        )
+
+    def _room_in_group(self, worker: int, waiting: Waiting) -> int:
+        """Return how many suspects of ``ready`` a worker that ``may_take`` them gets now."""
+        assert waiting.suspicion is not None
+        trial = self.trials.get(worker)
+        if trial is None or trial.suspicion.is_isolated:
+            return min(self.credit[worker], waiting.suspicion.group)
+        return min(self.credit[worker], trial.suspicion.group - trial.held)
+
+    def _room_for_isolated(self, worker: int, waiting: Waiting) -> int:
+        assert waiting.suspicion is not None
+        trial, room = self.trials.get(worker), waiting.suspicion.group
+        if worker in self.silent and self._has_active_workers():
+            return 0
+        if trial is not None and trial.suspicion.is_isolated:
+            room = max(0, min(room, trial.suspicion.group) - trial.held)
+        elif self.held[worker] and self.drain_until_ms:
+            return 0
+        return min(self.credit[worker], room)
 
     def lock(self, worker: int, first: int, end: int, now_ms: int) -> int:
         """Grant an offer or a part of it, end the worker's turn, and return the delivery count."""
@@ -309,27 +389,39 @@ class Deliveries:
         lock = Lock(
             worker, self._deadline(worker, now_ms), waiting.deliveries + 1, waiting.scan_seq
         )
-        if waiting.is_alone:
-            lock = self._reserve(lock, now_ms)
+        if waiting.suspicion:
+            lock = self._try(lock, waiting.suspicion, end - first, now_ms)
         self._hold(first, end, lock)
         if lock.deliveries == 1:
             return 1
         return rules.delivery_count(lock.deliveries, self._max_deliveries(worker))
 
-    def _reserve(self, lock: Lock, now_ms: int) -> Lock:
-        """Keep other messages from a worker that gets a suspect, and return the suspect's lock."""
-        worker = lock.worker
-        if self.held[worker]:
-            until_ms, blame = 0, Blame.EXPIRY
-        elif rules.is_exhausted(lock.deliveries, self._max_deliveries(worker)):
-            until_ms, blame = NEVER, Blame.EVERYTHING
-        else:
-            until_ms, blame = self.end_of_wait(now_ms), Blame.EXPIRY
-        self.reserved[worker] = until_ms
-        self.due_ms = min(self.due_ms, until_ms or NEVER)
+    def _try(self, lock: Lock, suspicion: Suspicion, count: int, now_ms: int) -> Lock:
+        """Add suspects to their worker's group or start a new one, and return their lock."""
+        worker, blame = lock.worker, Blame.NOTHING
+        trial, is_idle = self.trials.get(worker), not self.held[worker]
+        is_last = rules.is_exhausted(lock.deliveries, self._max_deliveries(worker))
+        if suspicion.deaths == 1 and not (is_last and suspicion.group == 1):
+            # After one death they all run together, so there is no group to hold back.
+            return replace(lock, suspicion=suspicion)
+        if suspicion.is_alone or (suspicion.group == 1 and is_idle):
+            blame = Blame.EXPIRY
+        if trial is None or (suspicion.is_isolated and not trial.suspicion.is_isolated):
+            until_ms = self.end_of_wait(now_ms) if is_idle or not suspicion.is_isolated else 0
+            if suspicion.is_alone and is_idle and is_last:
+                until_ms, blame = NEVER, Blame.EVERYTHING
+            self.trials[worker] = Trial(suspicion, count, until_ms)
+            self.due_ms = min(self.due_ms, until_ms or NEVER)
+        elif suspicion.is_isolated == trial.suspicion.is_isolated:
+            self.trials[worker] = replace(trial, held=trial.held + count)
         if self.terms[worker].reports_running:
             blame = Blame.NOTHING
-        return replace(lock, is_alone=True, blame=blame)
+        return replace(lock, suspicion=suspicion, blame=blame)
+
+    def is_reserved(self, worker: int) -> bool:
+        """Return whether a worker holds a single suspect, and must get nothing else for now."""
+        trial = self.trials.get(worker)
+        return trial is not None and trial.suspicion.group == 1 and bool(trial.until_ms)
 
     def end_of_wait(self, now_ms: int) -> int:
         """Return until when a suspect may hold up other messages."""
@@ -350,8 +442,15 @@ class Deliveries:
         deadline_ms = self._deadline(worker, now_ms)
         for first, end in ranges:
             for a, b, lock in self.orphaned.take(first, end):
-                again = self._reserve(replace(lock, worker=worker, deadline_ms=deadline_ms), now_ms)
+                again = replace(lock, worker=worker, deadline_ms=deadline_ms)
+                again = self._try(again, lock.suspicion or _ALONE, b - a, now_ms)
                 self._hold(a, b, again if self.held[worker] else replace(again, blame=lock.blame))
+            due = [
+                row[:2]
+                for row in self.delayed.within(first, end)
+                if row[2].due_ms <= now_ms + self.skew_ms
+            ]
+            self._make_ready(self.delayed.take(due))
             for a, b, waiting in (*self.ready.take(first, end), *self.alone.take(first, end)):
                 deliveries = max(1, waiting.deliveries)
                 self._hold(a, b, Lock(worker, deadline_ms, deliveries, waiting.scan_seq))
@@ -388,9 +487,9 @@ class Deliveries:
                 elif disposition is Disposition.REJECT:
                     self._reject(a, b, lock, reason or "rejected by its worker")
                 elif disposition is Disposition.NACK:
-                    self._nack(a, b, lock, delay_ms and now_ms + delay_ms, reason)
+                    self._nack(a, b, lock, delay_ms and now_ms + self.skew_ms + delay_ms, reason)
                 else:
-                    self._wait(a, b, Waiting(lock.deliveries - 1, lock.scan_seq, 0, lock.is_alone))
+                    self._wait(a, b, Waiting(lock.deliveries - 1, lock.scan_seq, 0, lock.suspicion))
             if unowned:
                 counts = self.counts_without_lock(worker, disposition)
                 for part in missing(own, first, end):
@@ -400,18 +499,22 @@ class Deliveries:
     def blame(self, worker: int, offset: int, blame: Blame) -> None:
         """Record what is known about how a worker's program runs one of its messages [C140]."""
         for first, end, lock in self._unlock(worker, offset, offset + 1, is_final=False):
-            self._hold(first, end, replace(lock, blame=blame))
+            # Only a suspect that was isolated has had its share of accidents.
+            is_early = blame is Blame.EVERYTHING and not (
+                lock.suspicion and lock.suspicion.is_alone
+            )
+            self._hold(first, end, replace(lock, blame=Blame.EXPIRY if is_early else blame))
 
     def abandon(self, worker: int, ranges: Iterable[Range], loss: Loss) -> None:
         """Take back messages that a worker's program took, and had not finished when it ended."""
+        held = self.held[worker]
         for span in ranges:
             for first, end, lock in self._unlock(worker, *span):
-                self._lose(first, end, lock, loss)
+                self._lose(first, end, lock, loss, held)
 
     def gives_up(self, lock: Lock, loss: Loss) -> bool:
         """Return whether a delivery that ends without an answer makes a dead letter [C140]."""
-        spare = rules.SPARE_DELIVERIES if loss is Loss.CLOSED else 0
-        is_last = rules.is_exhausted(lock.deliveries - spare, self._max_deliveries(lock.worker))
+        is_last = rules.is_exhausted(lock.deliveries, self._max_deliveries(lock.worker))
         return is_last and not lock.is_finished and rules.is_to_blame(lock.blame, loss)
 
     def counts_without_lock(self, worker: int, disposition: Disposition) -> bool:
@@ -429,8 +532,9 @@ class Deliveries:
                 *self.unread.within(max(first, inherited_end), end),
             ]
         )
-        unlocked = self.unread, self.redriven, self.ready, self.alone, self.delayed, self.orphaned
+        unlocked = self.unread, self.redriven, self.ready, self.alone, self.orphaned
         for part in missing(refused, first, end):
+            self._finished += [row[:2] for row in self.delayed.take([part])]
             for spans in unlocked:
                 self._finished += [row[:2] for row in spans.take(*part)]
             for a, b, lock in self.locked.take(*part):
@@ -452,25 +556,40 @@ class Deliveries:
             return
         if now_ms >= self.reclaim_until_ms:
             self.reclaim_until_ms = 0
-        for first, end, waiting in [row for row in self.delayed if row[2].due_ms <= now_ms]:
-            self.delayed.take(first, end)
-            self._wait(first, end, replace(waiting, due_ms=0))
         self.silent = {worker: until for worker, until in self.silent.items() if until > now_ms}
         expired = [row for row in self.locked if row[2].deadline_ms <= now_ms]
+        lost = Counter[int]()
+        for first, end, lock in expired:
+            lost[lock.worker] += end - first
         for first, end, lock in expired[:EXPIRED_RANGES]:
             self._unlock(lock.worker, first, end)
-            self._lose(first, end, lock, Loss.EXPIRED)
+            self._lose(first, end, lock, Loss.EXPIRED, lost[lock.worker])
             self.silent[lock.worker] = self._deadline(lock.worker, now_ms)
         for first, end, lock in [row for row in self.orphaned if row[2].deadline_ms <= now_ms]:
             self.orphaned.take(first, end)
             self._give_up(first, end, lock, Loss.DISAPPEARED.value)
+            self._clear_suspects()
         self.due_ms = min(
             self._end_waits_for_suspects(now_ms),
             self.reclaim_until_ms or NEVER,
             min(self.silent.values(), default=NEVER),
-            min([row[2].due_ms for row in self.delayed], default=NEVER),
+            self._end_delays(now_ms),
             min([row[2].deadline_ms for row in (*self.locked, *self.orphaned)], default=NEVER),
         )
+
+    def _end_delays(self, now_ms: int) -> int:
+        """Let some of the due messages wait for a worker, and return when to look again."""
+        if not self.delayed:
+            return NEVER
+        # Blocked messages do not count here, because they may be waiting for a delayed one.
+        if self.ready.count + self.locked.count >= rules.QUEUE_UNFINISHED:
+            return now_ms + FULL_MS
+        self._make_ready(self.delayed.take_due(now_ms + self.skew_ms, DUE_PAGES))
+        return self.delayed.next_due_ms(NEVER + self.skew_ms) - self.skew_ms
+
+    def _make_ready(self, due: list[tuple[int, int, Appointment]]) -> None:
+        for first, end, appointment in due:
+            self.ready.put(first, end, Waiting(appointment.deliveries, appointment.scan_seq))
 
     def _end_waits_for_suspects(self, now_ms: int) -> int:
         """Stop holding up messages whose time is over, and return when to look again."""
@@ -480,10 +599,13 @@ class Deliveries:
             self.drain_until_ms = self.end_of_wait(now_ms)
         elif self.drain_until_ms <= now_ms:
             self.drain_until_ms = 0
-        self.reserved = {
-            worker: until if until > now_ms else 0 for worker, until in self.reserved.items()
+        self.trials = {
+            worker: trial if trial.until_ms > now_ms else replace(trial, until_ms=0)
+            for worker, trial in self.trials.items()
+            if trial.until_ms > now_ms or trial.suspicion.is_isolated
         }
-        return min(until or NEVER for until in (self.drain_until_ms, *self.reserved.values()))
+        ends = [self.drain_until_ms, *(trial.until_ms for trial in self.trials.values())]
+        return min(until or NEVER for until in ends)
 
     # --- the log ---
 
@@ -525,7 +647,10 @@ class Deliveries:
             for part in self.unlocked_parts(*closed):
                 for offset in self.keys.close(*part):
                     for freed in self.blocked.take(offset, offset + 1):
-                        self.ready.put(*freed)
+                        if freed[2].due_ms:
+                            self._start_waiting([freed])
+                        else:
+                            self.ready.put(*freed)
         self._admit_redriven()
 
     def unlocked_parts(self, first: int, end: int) -> list[Range]:
@@ -564,15 +689,34 @@ class Deliveries:
                 continue
             own.append(row)
             self.held[worker] -= b - a
-            if lock.is_alone and is_final:
-                self.reserved.pop(worker, None)
+            if lock.suspicion and is_final:
+                self._leave_trial(worker, lock.suspicion, b - a)
         return own
+
+    def _leave_trial(self, worker: int, suspicion: Suspicion, count: int) -> None:
+        trial = self.trials.get(worker)
+        if trial is not None and trial.suspicion.is_isolated == suspicion.is_isolated:
+            if trial.held > count:
+                self.trials[worker] = replace(trial, held=trial.held - count)
+            else:
+                del self.trials[worker]
+
+    def _wait_all(self, rows: list[tuple[int, int, Waiting]]) -> None:
+        """Do the same as ``_wait`` for sorted rows, but change each page only once."""
+        delayed = []
+        for first, end, waiting in rows:
+            if waiting.due_ms:
+                due = Appointment(waiting.due_ms, waiting.deliveries, waiting.scan_seq)
+                delayed.append((first, end, due))
+                self.due_ms = min(self.due_ms, waiting.due_ms - self.skew_ms)
+            else:
+                self._wait(first, end, waiting)
+        self.delayed.put(delayed)
 
     def _wait(self, first: int, end: int, waiting: Waiting) -> None:
         if waiting.due_ms:
-            self.delayed.put(first, end, waiting)
-            self.due_ms = min(self.due_ms, waiting.due_ms)
-        elif waiting.is_alone:
+            self._wait_all([(first, end, waiting)])
+        elif waiting.suspicion and waiting.suspicion.is_isolated:
             if not self.alone:
                 self.drain_until_ms, self.due_ms = NEVER, 0
             self.alone.put(first, end, waiting)
@@ -585,18 +729,25 @@ class Deliveries:
         else:
             self._come_back(first, end, Waiting(lock.deliveries, lock.scan_seq, due_ms))
 
-    def _lose(self, first: int, end: int, lock: Lock, loss: Loss) -> None:
-        deliveries, limit = lock.deliveries, self._max_deliveries(lock.worker)
+    def _lose(self, first: int, end: int, lock: Lock, loss: Loss, held: int) -> None:
+        """End a delivery without an answer. ``held`` is the number of all that its worker loses."""
         if lock.is_finished:
             self._finished.append((first, end))
         elif self.gives_up(lock, loss):
             self._give_up(first, end, lock, loss.value)
+            if loss is not Loss.EXPIRED:
+                self._clear_suspects()
         else:
-            # The failures of others do not use up the spare deliveries either.
-            if 0 < limit < deliveries and not rules.is_to_blame(lock.blame, loss):
-                deliveries -= 1
-            is_alone = rules.goes_alone(deliveries, limit)
-            self._come_back(first, end, Waiting(deliveries, lock.scan_seq, 0, is_alone))
+            deliveries = rules.delivery_count(lock.deliveries, self._max_deliveries(lock.worker))
+            suspicion = lock.suspicion
+            if loss is not Loss.CLOSED:
+                suspicion = rules.after_death(suspicion, held)
+            self._come_back(first, end, Waiting(deliveries, lock.scan_seq, 0, suspicion))
+
+    def _clear_suspects(self) -> None:
+        """Let the isolated suspects run freely again, because the cause of the deaths is found."""
+        for first, end, waiting in self.alone.take(0, NEVER):
+            self._come_back(first, end, replace(waiting, suspicion=None))
 
     def _give_up(self, first: int, end: int, lock: Lock, why: str) -> None:
         limit = self._max_deliveries(lock.worker)
@@ -604,8 +755,10 @@ class Deliveries:
 
     def _come_back(self, first: int, end: int, waiting: Waiting) -> None:
         self._wait(first, end, waiting)
-        back = Return(waiting.deliveries, waiting.due_ms, waiting.is_alone)
-        self._returned.append((first, end, back))
+        stored: bool | tuple[int, int] = False
+        if suspicion := waiting.suspicion:
+            stored = (suspicion.deaths, suspicion.group) if self.stores_suspicions else True
+        self._returned.append((first, end, Return(waiting.deliveries, waiting.due_ms, stored)))
 
     def _reject(self, first: int, end: int, lock: Lock, reason: str) -> None:
         if not self.settings.dead_letters:

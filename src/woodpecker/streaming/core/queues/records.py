@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.spans import Ranges
+from woodpecker.streaming.core.queues.timetable import Page
 from woodpecker.streaming.core.values import ANYTHING, Where
 
 NAME_MAX_BYTES = 255
@@ -65,7 +66,8 @@ class QueueDescription:
         waiting: messages that wait for a worker. Offsets that the queue has not read yet all count,
             although some may turn out to be markers, or aborted, compacted or filtered messages.
         running: messages that a worker has locked.
-        delayed: messages that wait for the delay of a nack.
+        delayed: messages that wait for their time, after a nack or for ``deliver_after_s``.
+        suspects: the waiting and running messages with which a worker has died.
         rejected: dead letters that are not yet in their channel.
         dead: all messages that were ever sent to the dead-letter channel or dropped.
         is_at_limit: whether so many messages are unfinished that no new ones are delivered.
@@ -80,6 +82,7 @@ class QueueDescription:
     waiting: int = 0
     running: int = 0
     delayed: int = 0
+    suspects: int = 0
     rejected: int = 0
     dead: int = 0
     workers: int = 0
@@ -92,12 +95,13 @@ class Return(Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         deliveries: how often it has been delivered.
         due_ms: it is not delivered before this time, in milliseconds since 1970.
-        is_alone: whether its next worker must hold no other message.
+        suspicion: the fields of its ``Suspicion``, or False if it is no suspect. Below feature level
+            12, True stands for any suspicion.
     """
 
     deliveries: int
     due_ms: int = 0
-    is_alone: bool = False
+    suspicion: bool | tuple[int, int] = False
 
 
 class Rejection(Struct, frozen=True, array_like=True, gc=False):
@@ -130,6 +134,8 @@ class QueueRow(Struct, frozen=True, kw_only=True, array_like=True):
         first: the first unfinished offset.
         dead: the number of messages that were finished as dead letters.
         redriven: dead letters that were reopened, and are neither finished nor rejected yet.
+        delayed: from feature level 12 on, the returned messages that have a time. ``finished``
+            covers them too, because it would otherwise have a gap for each.
     """
 
     settings: QueueSettings
@@ -140,6 +146,7 @@ class QueueRow(Struct, frozen=True, kw_only=True, array_like=True):
     rejected: tuple[tuple[int, int, Rejection], ...] = ()
     dead: int = 0
     redriven: tuple[tuple[int, int, Turn], ...] = ()
+    delayed: tuple[Page, ...] = ()
 
 
 class StartQueue(Struct, frozen=True, kw_only=True):

@@ -22,8 +22,10 @@ from woodpecker.streaming.core.queues.records import (
     StartQueue,
     Turn,
 )
+from woodpecker.streaming.core.queues.rules import NO_SEQ
 from woodpecker.streaming.core.queues.spans import (
     Range,
+    Ranges,
     Spans,
     count_of,
     include,
@@ -31,6 +33,7 @@ from woodpecker.streaming.core.queues.spans import (
     missing,
     overlapping,
 )
+from woodpecker.streaming.core.queues.timetable import Appointment, Timetable
 from woodpecker.streaming.core.tables.base import PerChannelTable
 
 type _Rows[V] = tuple[tuple[int, int, V], ...]
@@ -43,8 +46,14 @@ class QueueTable(PerChannelTable[str, QueueRow]):
         """Return the queues of one channel."""
         return [self[key] for key in self.keys_of(vcid)]
 
-    def apply(self, record: QueueRecord, tick: int, channels: Container[int]) -> None:
-        """Change the queue that the record names, if its channel exists."""
+    def apply(
+        self, record: QueueRecord, tick: int, channels: Container[int], *, packs: bool = True
+    ) -> None:
+        """Change the queue that the record names, if its channel exists.
+
+        Args:
+            packs: whether the log's level allows a row to have a timetable.
+        """
         key = (record.channel, record.name)
         row = self.get(key)
         if isinstance(record, StartQueue):
@@ -59,7 +68,7 @@ class QueueTable(PerChannelTable[str, QueueRow]):
         elif isinstance(record, ReopenJobs):
             self[key] = reopened(row, record)
         elif is_current(row, record.generation):
-            self[key] = progressed(row, record)
+            self[key] = progressed(row, record, packs=packs)
 
 
 def started(before: QueueRow | None, record: StartQueue, tick: int) -> QueueRow:
@@ -78,10 +87,47 @@ def is_current(row: QueueRow, generation: int) -> bool:
     return generation == row.generation
 
 
-def progressed(row: QueueRow, record: QueueProgress) -> QueueRow:
+def progressed(row: QueueRow, record: QueueProgress, *, packs: bool = True) -> QueueRow:
     """Return the row after a record of its own generation."""
     # The offsets below ``first`` are treated as one more finished range, which begins at -1.
-    finished = [(-1, row.first), *row.finished]
+    if not (row.delayed or (packs and record.returned)):
+        return _progressed(row, record, [(-1, row.first), *row.finished])
+    timetable, closed = Timetable(row.delayed, count=0), _closed(row)
+    named = merged([*record.finished, *record.returned, *record.rejected, *record.dead])
+    for first, end, _ in timetable.take(named):
+        closed.take(first, end)
+    after = _progressed(row, record, [span[:2] for span in closed])
+    closed, returned = _closed(after), Spans(after.returned, count=0)
+    delayed = [
+        (first, end, Appointment(back.due_ms, back.deliveries, NO_SEQ))
+        for span in merged(record.returned)
+        for first, end, back in returned.within(*span)
+        if back.due_ms
+    ]
+    timetable.put(delayed)
+    for first, end, _ in delayed:
+        returned.take(first, end)
+        closed.put(first, end, None)
+    return _with_closed(
+        replace(after, returned=tuple(returned.rows), delayed=tuple(timetable.pages)), closed
+    )
+
+
+def _closed(row: QueueRow) -> Spans[None]:
+    """Return the finished and the delayed offsets, as ranges of which the first begins at -1."""
+    return Spans(((a, b, None) for a, b in merged([(-1, row.first), *row.finished])), count=0)
+
+
+def _with_closed(row: QueueRow, closed: Spans[None]) -> QueueRow:
+    """Do the reverse of ``_closed``. Delayed messages keep ``first``, and so retention, behind."""
+    (_, first, _), *others = closed.rows
+    finished = [other[:2] for other in others]
+    if row.delayed and (lowest := row.delayed[0].first) < first:
+        first, finished = lowest, [(lowest, first), *finished]
+    return replace(row, first=first, finished=tuple(finished))
+
+
+def _progressed(row: QueueRow, record: QueueProgress, finished: list[Range]) -> QueueRow:
     rejected = _with(row.rejected, record.rejected, finished)
     returned = _with(row.returned, record.returned, finished)
     done = [part for span in record.finished for part in missing(rejected, *span)]
@@ -110,17 +156,29 @@ def progressed(row: QueueRow, record: QueueProgress) -> QueueRow:
 
 def is_finished(row: QueueRow, offset: int) -> bool:
     """Return whether a queue has finished a message."""
-    return offset < row.first or not missing(row.finished, offset, offset + 1)
+    is_closed = offset < row.first or not missing(row.finished, offset, offset + 1)
+    return is_closed and not Timetable(row.delayed, count=0).within(offset, offset + 1)
+
+
+def finished_ranges(row: QueueRow) -> Ranges:
+    """Return the finished offsets above ``first``, without the delayed ones."""
+    delayed = merged(Timetable(row.delayed, count=0))
+    return tuple([part for span in row.finished for part in missing(delayed, *span)])
+
+
+def needs_level_12(row: QueueRow) -> bool:
+    """Return whether a row has anything that the formats of lower levels lack."""
+    return bool(row.redriven or row.delayed) or any(
+        isinstance(back.suspicion, tuple) for _, _, back in row.returned
+    )
 
 
 def unfinishing(row: QueueRow, ranges: Iterable[Range]) -> QueueRow:
-    """Return the row in which none of these offsets is finished."""
-    # The offsets below ``first`` are treated as one more finished range, which begins at -1.
-    finished = Spans(((a, b, None) for a, b in ((-1, row.first), *row.finished)), count=0)
+    """Return the row in which none of these offsets is finished. None of them may be delayed."""
+    closed = _closed(row)
     for first, end in ranges:
-        finished.take(first, end)
-    (_, first, _), *others = finished.rows
-    return replace(row, first=first, finished=tuple([other[:2] for other in others]))
+        closed.take(first, end)
+    return _with_closed(row, closed)
 
 
 def reopened(row: QueueRow, record: ReopenJobs) -> QueueRow:

@@ -8,8 +8,8 @@ on single messages.
    (``streaming/core/tables/queues.py``) holds all that the next leader needs.
 2. A worker attaches to ``queue.py`` and gives credit, which says how many messages it wants.
    ``streaming/core/queues/deliveries.py`` decides who gets which offsets, and keeps the locks in
-   memory.
-3. The queue looks up the messages at those offsets in the batches that ``payloads.py`` has in
+   memory. Delayed messages wait in ``streaming/core/queues/timetable.py``.
+3. ``dispatch.py`` looks up the messages at those offsets in the batches that ``payloads.py`` has in
    memory. New batches come straight from the leader. ``source.py`` reads ahead in a backlog and
    rereads returned messages. It uses the same ``OffsetReader`` as Fetch.
 4. Acknowledgements change the state at once. ``progress.py`` gathers them into one record per

@@ -1,5 +1,6 @@
 """The stored batches that a queue has read, and the parts of them that it hands to workers."""
 
+import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Sequence
 from hashlib import blake2b
@@ -15,6 +16,8 @@ from woodpecker.streaming.codec.kafka_records import (
 )
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import Records
+from woodpecker.streaming.core.queues.delays import DELIVER_AFTER, any_delayed, due_ms_of
+from woodpecker.streaming.core.queues.rules import Suspicion
 from woodpecker.streaming.core.queues.spans import Ranges, merged
 from woodpecker.streaming.core.read.assembly import Delivery
 from woodpecker.streaming.core.read.filters import passing
@@ -40,6 +43,7 @@ from woodpecker.streaming.unpacking import Unpacker
 KEPT_PARTS = HELD_RECORDS // STEP_RECORDS
 
 _CONTENT, _SIZE = attrgetter("content"), attrgetter("size_bytes")
+_find_delay = re.compile(re.escape(DELIVER_AFTER)).search
 
 
 class Part:
@@ -84,6 +88,21 @@ class Part:
             if key:
                 digests[offset - first] = int.from_bytes(blake2b(key, digest_size=8).digest())
         return digests
+
+    def due_times(self, first: int, end: int) -> Sequence[int]:
+        """Return the time or 0 for each offset of a range, or nothing if none has a delay."""
+        whole = self._whole
+        if not whole.messages.properties:
+            return ()
+        low, high = bisect_left(self._offsets, first), bisect_left(self._offsets, end)
+        properties = whole.messages.properties[low:high]
+        if not any_delayed(properties):
+            return ()
+        times = [0] * (end - first)
+        ticks = whole.ticks[low:high]
+        for offset, pairs, tick in zip(self._offsets[low:high], properties, ticks, strict=True):
+            times[offset - first] = due_ms_of(pairs, tick)
+        return times
 
     def cut(self, first: int, end: int) -> OutgoingBatch:
         """Return the messages of a range that lies within ``present``."""
@@ -220,6 +239,11 @@ class Chunk:
         return part
 
     @property
+    def may_have_delays(self) -> bool:
+        """Whether its parts must be searched. A mirror has native messages in plain Kafka batches."""
+        return self.record_batch is None or _find_delay(self.record_batch) is not None
+
+    @property
     def unpacked_bytes(self) -> int:
         """The memory that unpacking a Kafka batch has added."""
         plain_bytes = 0 if self._unpacker is None else self._unpacker.size_bytes
@@ -246,7 +270,6 @@ class Handout(Struct, frozen=True):
         part: holds the messages. It may be None for a worker that is sent the whole record batch.
         deliveries: 1 for their first delivery.
         cost_bytes: what they take of the worker's credit. It goes by the chunk's average size.
-        is_suspect: whether it is one message that may have caused its workers' failures.
     """
 
     chunk: Chunk
@@ -256,7 +279,7 @@ class Handout(Struct, frozen=True):
     deliveries: int
     generation: int
     cost_bytes: int
-    is_suspect: bool = False
+    suspicion: Suspicion | None = None
 
     def outgoing(self) -> OutgoingBatch:
         """Return exactly these messages in columns."""

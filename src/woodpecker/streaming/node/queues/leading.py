@@ -14,6 +14,13 @@ class Leading(Serving, Protocol):
 
 
 @dataclass(slots=True)
+class DelayedLoad:
+    """Counts the delayed messages of all queues of a log, by their weight."""
+
+    count: int = 0
+
+
+@dataclass(slots=True)
 class QueueLoad:
     """Counts the unfinished messages that all queues of a node have taken in."""
 

@@ -50,11 +50,12 @@ class Payloads:
         on_read: called when a read has ended or unpacking can go on, with the refusal if a read
             can never succeed.
         quota: is charged for the messages that are read but never delivered, because of a filter.
+        skew_ms: returns the present value of ``Deliveries.skew_ms``.
     """
 
     def __init__(
         self, leader: Leading, vcid: int, state: Deliveries, budget: TailBudget, tasks: Scope,
-        on_read: Callable[[Refusal | None], None], quota: Reader,
+        on_read: Callable[[Refusal | None], None], quota: Reader, skew_ms: Callable[[], int],
     ) -> None:  # fmt: skip
         self.size_bytes = 0
         self._leader = leader
@@ -65,6 +66,7 @@ class Payloads:
         self._tasks = tasks
         self._on_read = on_read
         self._quota = quota
+        self._skew_ms = skew_ms
         self._number = budget.join(self)
         self._charged_bytes = 0
         self._chunks: Spans[Chunk] = Spans()
@@ -126,7 +128,8 @@ class Payloads:
             return False
         last = min(chunk.end, first + room)
         keys: Sequence[int | None] = ()
-        if not chunk.is_whole or state.keys is not None:
+        due_ms: Sequence[int] = ()
+        if chunk.native or not chunk.is_whole or state.keys is not None or chunk.may_have_delays:
             if (part := chunk.native or self.unpack(chunk, first)) is None:
                 return False
             last = min(last, part.end)
@@ -134,7 +137,11 @@ class Payloads:
                 self.drop_if_spent(chunk)
             if state.keys is not None:
                 keys = part.keys(first, last)
-        state.admit(first, last, chunk.seq, keys)
+            if due_ms := part.due_times(first, last):
+                state.skew_ms = self._skew_ms()
+        state.admit(first, last, chunk.seq, keys, due_ms)
+        if due_ms and chunk in self._sizes:
+            self.drop_if_spent(chunk)
         return True
 
     def show(self, batch: LogBatch) -> None:

@@ -9,6 +9,7 @@ from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.read_rates import Rates, Reader
 from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim
+from woodpecker.streaming.core.features import DELAYED_JOBS
 from woodpecker.streaming.core.offsets import Offsets, delivered
 from woodpecker.streaming.core.queues import rules
 from woodpecker.streaming.core.queues.deliveries import NEVER, Deliveries
@@ -29,8 +30,9 @@ from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.core.write.admission import gone
-from woodpecker.streaming.node.queues.chunks import Chunk, Handout, Part
-from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
+from woodpecker.streaming.node.queues.chunks import Chunk, Handout
+from woodpecker.streaming.node.queues.dispatch import dispatch
+from woodpecker.streaming.node.queues.leading import DelayedLoad, Leading, QueueLoad
 from woodpecker.streaming.node.queues.payloads import Payloads
 from woodpecker.streaming.node.queues.progress import ProgressWriter
 from woodpecker.streaming.node.queues.round_memory import RoundMemory
@@ -48,6 +50,7 @@ from woodpecker.streaming.node.sequencer import Answer
 # Looking for expired locks and delays passes over all of them. Pausing a millisecond for this many
 # keeps that to a few percent of the time, however many different deadlines there are.
 RANGES_PER_PAUSE_MS = 200
+LOOK_MS = 60_000  # the longest sleep of the timer, because the clock of delays may jump
 STEP_RANGES = 500  # scattered locks are settled or taken back so many at a time
 
 UNLIMITED = 1 << 62
@@ -60,6 +63,7 @@ class Surroundings:
 
     Attributes:
         now_ms: milliseconds since 1970, on a clock that does not jump.
+        skew_ms: how far the clock of delays is ahead of that one [C1610].
         on_rejected: called when rejections have become durable.
         on_end: called when a queue has ended.
     """
@@ -67,8 +71,10 @@ class Surroundings:
     leader: Leading
     budget: TailBudget
     load: QueueLoad
+    delayed: DelayedLoad
     tasks: Scope
     now_ms: Callable[[], int]
+    skew_ms: Callable[[], int]
     on_rejected: Callable[[Queue], None]
     on_end: Callable[[Queue], None]
 
@@ -91,7 +97,7 @@ class Queue:
         self.name = name
         self.state = state
         self.ended: Refusal | None = None
-        self.now_ms = around.now_ms
+        self.now_ms, self.skew_ms = around.now_ms, around.skew_ms
         self._around = around
         self._leader = leader = around.leader
         self._end = leader.sequencer.acked_offset(vcid)
@@ -100,6 +106,7 @@ class Queue:
         self._payloads: Payloads | None = None
         self._writer = ProgressWriter(leader, around.tasks, self._take_progress, self._written)
         self._counted = 0  # its part of the node's unfinished messages
+        self._delayed = 0  # its part of the log's delayed ones
         self._timer: asyncio.Task[None] | None = None
         self._timer_ms = NEVER
         self._paused_until_ms = 0
@@ -129,7 +136,15 @@ class Queue:
     def room(self) -> int:
         """How many more unfinished messages the limits allow."""
         own = self.state.unfinished
+        if self._delayed:
+            own += self._excess_delayed()
         return rules.room_for(own, self._around.load.unfinished - self._counted + own)
+
+    def _excess_delayed(self) -> int:
+        if self._leader.sequencer.fold.features < DELAYED_JOBS:
+            # The fold cannot pack them yet, and copies them all for each record.
+            return self.state.delayed.count
+        return rules.excess_delayed(self.state.delayed.count, self._around.delayed.count)
 
     @property
     def is_overtaken(self) -> bool:
@@ -156,6 +171,7 @@ class Queue:
         if self.is_overtaken:
             raise Refused(overtaken(self._leader, self.vcid, self.name))
         self._attached += 1
+        self._note_level()
         worker = AttachedWorker(self, self._attached, on_messages, on_end, is_kafka=is_kafka)
         terms = rules.WorkerTerms(
             needs_lock=is_kafka,
@@ -171,6 +187,7 @@ class Queue:
         """Take a worker out. ``AttachedWorker.detach`` calls this."""
         worker.ended = why
         del self._workers[worker.number]
+        self._note_level()
         # Kafka's clients cannot reclaim their locks.
         return_by_ms = 0 if worker.is_kafka else self.now_ms() + rules.RETURN_MS
         self._detach(self.state, worker.number, 0, return_by_ms)
@@ -178,6 +195,9 @@ class Queue:
             self._drop_payloads()
             self._quota.leave()
             self._memory.release()
+
+    def _note_level(self) -> None:
+        self.state.stores_suspicions = self._leader.sequencer.fold.features >= DELAYED_JOBS
 
     def _detach(self, state: Deliveries, number: int, first: int, return_by_ms: int) -> None:
         """Take back a worker's locks from an offset on, in steps if they are scattered."""
@@ -250,6 +270,7 @@ class Queue:
         record = StartQueue(channel=self.vcid, name=self.name, settings=self.settings, first=first)
         leader.write_record(record)
         old, self.state = self.state, Deliveries(leader.sequencer.fold.queues[self.vcid, self.name])
+        self._note_level()
         for number, worker in self._workers.items():
             self.state.attach(number, old.terms[number])
             worker.change_credit(worker.credit, worker.credit_bytes)
@@ -285,6 +306,7 @@ class Queue:
             waiting=state.count_waiting(start, self._end),
             running=state.running,
             delayed=state.delayed.count,
+            suspects=state.suspects,
             rejected=state.rejecting.count + state.rejected.count,
             dead=fold.queues[self.vcid, self.name].dead,
             workers=len(self._workers),
@@ -392,6 +414,8 @@ class Queue:
             self._payloads.charge()
         if (unfinished := state.unfinished) != self._counted:
             self._count(unfinished)
+        if self._delayed or state.delayed.count:
+            self._count_delayed(state.delayed.count)
         if state.due_ms < self._timer_ms:
             self._set_timer()
         if state.may_delay_progress:
@@ -418,6 +442,7 @@ class Queue:
         self._memory.close()
         self._drop_payloads()
         self._count(0)
+        self._count_delayed(0)
         if self._timer is not None:
             self._timer.cancel()
         self._around.on_end(self)
@@ -455,7 +480,11 @@ class Queue:
             self._first, start = row.first, fold.offsets[self.vcid].start
             if self.is_overtaken:
                 self._dismiss(overtaken(self._leader, self.vcid, self.name))
-            elif row.first < start and self.state.unfinished and not self.settings.holds:
+            elif (
+                row.first < start
+                and (self.state.unfinished or self.state.delayed)
+                and not self.settings.holds
+            ):
                 self.state.skip(0, start)
 
     def _dismiss(self, why: Refusal) -> None:
@@ -480,6 +509,7 @@ class Queue:
                 around.tasks,
                 self._was_read,
                 self._quota,
+                self.skew_ms,
             )
         if not self.has_backlog:
             return
@@ -529,6 +559,11 @@ class Queue:
         self._around.load.unfinished += unfinished - self._counted
         self._counted = unfinished
 
+    def _count_delayed(self, count: int) -> None:
+        count *= rules.ORDERED_WEIGHT if self.settings.is_ordered else 1
+        self._around.delayed.count += count - self._delayed
+        self._delayed = count
+
     def _take_progress(self) -> QueueProgress | None:
         return self.state.progress(self.vcid, self.name) if self.state.has_progress else None
 
@@ -545,6 +580,8 @@ class Queue:
             self._around.on_rejected(self)
 
     def _set_timer(self) -> None:
+        if self.state.delayed:
+            self.state.due_ms = min(self.state.due_ms, self.now_ms() + LOOK_MS)
         due_ms = max(self.state.due_ms, self._paused_until_ms)
         if due_ms < self._timer_ms:
             if self._timer is not None:
@@ -558,8 +595,9 @@ class Queue:
         await self._leader.runtime.sleep_ms(max(0, self._timer_ms - self.now_ms()))
         state, now_ms = self.state, max(self.now_ms(), self._timer_ms)
         self._timer, self._timer_ms = None, NEVER
+        state.skew_ms = self.skew_ms() - (now_ms - self.now_ms())
         state.expire(now_ms)
-        ranges = len(state.locked.rows) + len(state.delayed.rows)
+        ranges = len(state.locked.rows) + len(state.delayed.pages)
         self._paused_until_ms = now_ms + ranges // RANGES_PER_PAUSE_MS
         self.run()
 
@@ -600,7 +638,7 @@ class AttachedWorker:
     @property
     def is_reserved(self) -> bool:
         """Whether it holds a suspect, and must get nothing else for now."""
-        return bool(self.queue.state.reserved.get(self.number))
+        return self.queue.state.is_reserved(self.number)
 
     def gets_whole(self, chunk: Chunk) -> bool:
         """Return whether it is sent the whole record batch for any part of a chunk."""
@@ -649,6 +687,7 @@ class AttachedWorker:
             if not 0 <= delay_ms <= most_ms:
                 text = f"the time of {disposition} must be 0 to {most_ms} ms, not {delay_ms}"
                 raise invalid(text)
+            queue.state.skew_ms = queue.skew_ms()
         if generation is not None and generation != queue.state.generation:
             return checked
         if reason:
@@ -706,89 +745,3 @@ class AttachedWorker:
             if not 0 <= first <= end < NEVER:
                 raise invalid(f"{first} to {end} is not a valid range of offsets")
         return given if len(given) == 1 and first < end else merged(given)
-
-
-def dispatch(  # noqa: C901, PLR0912, PLR0915  every further call would cost each job
-    state: Deliveries, payloads: Payloads, workers: Mapping[int, AttachedWorker], *, end: int, room: int,
-    now_ms: int, most_bytes: int, small_bytes: int, reserve: Callable[[int, int], bool],
-) -> dict[AttachedWorker, list[Handout]]:  # fmt: skip
-    """Lock messages for the workers with credit, and start to read what is missing.
-
-    Args:
-        end: nothing from this offset on may be delivered yet.
-        room: how many more messages may be taken in.
-        most_bytes: what the quotas allow. The last handout may exceed it.
-        reserve: must agree before native workers get more than ``small_bytes`` together. Kafka's
-            connections reserve for themselves.
-    """
-    size_bytes = 0
-    handouts: dict[AttachedWorker, list[Handout]] = {}
-    backlog = state.ready.count + max(0, end - state.next_unread)
-    share, start, is_starved = rules.fair_share(backlog, len(state.credit)), 0, False
-    while state.credit:
-        offer = state.offer(start) if state.ready.rows or state.alone.rows else None
-        if offer is None:
-            if not state.wants_more:
-                break
-            before = state.unfinished
-            if is_starved := not payloads.admit(end, room):
-                break
-            room -= state.unfinished - before
-            continue
-        number, first, last, waiting = offer
-        worker, chunk = workers[number], payloads.first_from(first)
-        if most_bytes <= 0 and (chunk is None or chunk is not worker.paid):
-            break
-        if chunk is None or chunk.offset > first:
-            payloads.read_again(first, waiting.scan_seq, end)
-            # Later messages go ahead while this one is being read.
-            start = state.next_unread if chunk is None else chunk.offset
-            if start <= first:
-                break
-            continue
-        part, needs_part = chunk.native, not (chunk.is_whole and worker.gets_whole(chunk))
-        if part is None and needs_part and (part := payloads.unpack(chunk, first)) is None:
-            break
-        last = min(last, (part or chunk).end)
-        if part and not part.is_whole and payloads.skip_absent(chunk, part, first, last):
-            continue
-        count, cost_bytes = _portion(worker, chunk, part, last - first, share, most_bytes)
-        if not worker.is_kafka:
-            if size_bytes + cost_bytes > small_bytes and not reserve(size_bytes, cost_bytes):
-                break
-            size_bytes += cost_bytes
-        elif worker.may_overdraw:
-            worker.may_overdraw = False
-        elif cost_bytes > worker.credit_bytes:
-            worker.change_credit(0, 0)
-            handouts.setdefault(worker, [])
-            continue
-        last, most_bytes = first + count, most_bytes - cost_bytes
-        deliveries = state.lock(number, first, last, now_ms)
-        worker.change_credit(worker.credit - count, worker.credit_bytes - cost_bytes)
-        handout = Handout(
-            chunk, part, first, last, deliveries, state.generation, cost_bytes, waiting.is_alone
-        )
-        handouts.setdefault(worker, []).append(handout)
-        if last == chunk.end or not state.ready.overlaps(last, chunk.end):
-            payloads.drop_if_spent(chunk)
-    # A queue that is held up must not read on, or it would evict and read the same in turns.
-    if room > 0 and (handouts or is_starved):
-        payloads.read_ahead(end)
-    return handouts
-
-
-def _portion(
-    worker: AttachedWorker, chunk: Chunk, part: Part | None, offered: int, share: int,
-    most_bytes: int,
-) -> tuple[int, int]:  # fmt: skip
-    """Return how many of the offered messages a worker gets, and their cost in bytes."""
-    if worker.is_kafka and chunk.record_batch is not None:
-        # Kafka's clients are sent the whole batch for any part of it.
-        return offered, len(chunk.record_batch)
-    assert part is not None
-    each_bytes = part.each_bytes
-    count = min(offered, max(1, min(worker.credit_bytes, most_bytes) // each_bytes))
-    if not worker.is_kafka:
-        count = min(count, share)
-    return count, count * each_bytes

@@ -4,7 +4,8 @@ import shlex
 from collections.abc import Callable
 
 from woodpecker.base.runtime.scope import Scope
-from woodpecker.streaming.core.queues import rules
+from woodpecker.streaming.core.features import DELAYED_JOBS
+from woodpecker.streaming.core.queues import delays, rules
 from woodpecker.streaming.core.queues.deliveries import Deliveries
 from woodpecker.streaming.core.queues.records import (
     DeleteQueue,
@@ -16,7 +17,7 @@ from woodpecker.streaming.core.queues.redrive_cursors import is_redrive_cursor
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.node.ownership import claim
-from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
+from woodpecker.streaming.node.queues.leading import DelayedLoad, Leading, QueueLoad
 from woodpecker.streaming.node.queues.queue import Queue, Surroundings
 from woodpecker.streaming.node.queues.source import resolve_start
 from woodpecker.streaming.node.queues.starting import (
@@ -51,8 +52,10 @@ class Queues:
             leader=leader,
             budget=budget,
             load=load,
+            delayed=DelayedLoad(),
             tasks=Scope(runtime, on_failure=leader.sequencer.end_after_bug),
             now_ms=self._now_ms,
+            skew_ms=self._skew_ms,
             on_rejected=self._rejected,
             on_end=self._forget,
         )
@@ -131,9 +134,23 @@ class Queues:
                 inherited_end=self._inherited_ends.pop(key, 0),
                 reclaim_until_ms=self._reclaim_until_ms,
             )
+            state.skew_ms = self._skew_ms()
             state.expire(self._now_ms())
             self._running[key] = Queue(self._around, vcid, name, state)
         return self._running[key]
+
+    @property
+    def delay_problem(self) -> Refusal | None:
+        """Why the log takes no messages with a delay now, or None."""
+        if self._leader.sequencer.fold.features < DELAYED_JOBS:
+            return delays.BELOW_LEVEL
+        if self._around.delayed.count < rules.LOG_DELAYED:
+            return None
+        text = (
+            f"the queues of this log hold their limit of {rules.LOG_DELAYED:,} delayed jobs: "
+            "send without deliver_after_s, wait until some are due, or delete unused queues"
+        )
+        return Refusal(kind=ErrorCode.INVALID, message=text)
 
     def check_serving(self) -> None:
         """Raise MOVED if the leader has stopped, because ``find`` then misses queues that exist."""
@@ -183,6 +200,11 @@ class Queues:
 
     def _now_ms(self) -> int:
         return int(self._epoch_ms + self._leader.runtime.monotonic_ms())
+
+    def _skew_ms(self) -> int:
+        """Return how far the clock of delays is ahead of ``_now_ms`` [C1610]."""
+        leader = self._leader
+        return min(leader.runtime.now_us(), leader.sequencer.clock_us) // 1000 - self._now_ms()
 
     def _rejected(self, queue: Queue) -> None:
         if self.on_rejected is not None:

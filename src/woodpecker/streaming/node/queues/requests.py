@@ -10,6 +10,7 @@ from msgspec import structs
 
 from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.queues.spans import merged
+from woodpecker.streaming.core.tables.queues import finished_ranges
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -135,6 +136,7 @@ class QueueRequests:
             waiting=found.waiting,
             running=found.running,
             delayed=found.delayed,
+            suspects=found.suspects,
             rejected=found.rejected,
             dead=found.dead,
             workers=found.workers,
@@ -146,7 +148,11 @@ class QueueRequests:
     async def _located(self, queue: Queue, *, with_ranges: bool) -> QueueReport:
         report = self._report(queue)
         row = self._leader.sequencer.fold.queues.get((queue.vcid, queue.name))
-        closed = merged([*row.finished, *row.rejected]) if with_ranges and row is not None else ()
+        closed = (
+            merged([*finished_ranges(row), *row.rejected])
+            if with_ranges and row is not None
+            else ()
+        )
         done = await self._position_of(queue, report.first, report.end)
         return replace(report, done=done, closed=list(chain.from_iterable(closed)))
 

@@ -395,7 +395,7 @@ def _jobs_of(worker: int, handouts: Sequence[Handout], settings: QueueSettings) 
         ticks += part.ticks
         columns.append(part.messages)
         size_bytes += handout.cost_bytes
-        if handout.is_suspect:
+        if handout.suspicion and handout.suspicion.is_alone:
             suspects.append(handout.first)
     return Jobs(
         worker=worker,

@@ -11,6 +11,7 @@ from woodpecker.log.rules.batcher import EntryHeaders
 from woodpecker.streaming.codec.broadcast_origin import as_copy
 from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
 from woodpecker.streaming.core.broadcast_origin import ORIGIN
+from woodpecker.streaming.core.queues import delays
 from woodpecker.streaming.core.queues.dead_letters import allowance, named_channels
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
@@ -42,6 +43,7 @@ class Prepared(Struct, gc=False):
         type: the type that all messages share, or "".
         extra_bytes: the memory that it takes beyond its cost.
         letters_of: the channels whose dead letters its messages claim to be.
+        has_delays: whether any message has ``deliver_after_s``.
         guarded_for: a number of partitions by which no key was found to be stray, or 0.
     """
 
@@ -52,6 +54,7 @@ class Prepared(Struct, gc=False):
     headers: Sequence[EntryHeaders] | None = None
     extra_bytes: int = 0
     letters_of: Collection[bytes] = ()
+    has_delays: bool = False
     guarded_for: int = 0
 
 
@@ -65,8 +68,11 @@ def prepare(messages: Messages, settings: StreamSettings) -> Prepared | None:
         return Prepared(messages, cost, problem)
     type_, messages = batch_type(messages), _without_origins(messages)
     headers, extra_bytes = headers_of(messages, type_), _extra_bytes(messages)
-    letters_of = named_channels(messages.properties) if messages.properties else ()
-    return Prepared(with_packed(messages), cost, None, type_, headers, extra_bytes, letters_of)
+    prepared = Prepared(with_packed(messages), cost, None, type_, headers, extra_bytes)
+    if messages.properties:
+        prepared.letters_of = named_channels(messages.properties)
+        prepared.has_delays = delays.any_delayed(messages.properties)
+    return prepared
 
 
 def part_of(prepared: Prepared, chosen: Sequence[int]) -> Prepared:
@@ -85,13 +91,14 @@ def preparing(messages: Messages, settings: StreamSettings) -> Generator[int, No
         return Prepared(messages, cost, problem_of(messages, settings))
     type_, parts, has_headers = batch_type(messages), [], False
     headers: list[EntryHeaders] = [()] * count
-    letters_of = set[bytes]()
+    letters_of, has_delays = set[bytes](), False
     for first, part, work in parts_of(messages):
         plain = with_unpacked(part)
         cost, extra_bytes = cost + size_of(plain), extra_bytes + _extra_bytes(plain)
         if problem := problem_of(plain, settings):
             return Prepared(messages, cost, problem)
         letters_of |= named_channels(plain.properties)
+        has_delays = has_delays or delays.any_delayed(plain.properties)
         written = _without_origins(plain)
         if own := headers_of(written, type_):
             headers[first], has_headers = encode_ahead(own), True
@@ -99,7 +106,14 @@ def preparing(messages: Messages, settings: StreamSettings) -> Generator[int, No
         yield work
     whole = joined_columns(parts)
     return Prepared(
-        whole, cost, None, type_, headers if has_headers else None, extra_bytes, letters_of
+        whole,
+        cost,
+        None,
+        type_,
+        headers if has_headers else None,
+        extra_bytes,
+        letters_of,
+        has_delays,
     )
 
 
@@ -148,6 +162,8 @@ def _problem_of_columns(messages: Messages, count: int, settings: StreamSettings
         size = 0
         for name, value in pairs:
             size += len(name) + len(value)
+            if name == delays.DELIVER_AFTER and delays.delay_ms_in(value) is None:
+                return delays.MALFORMED
             if name.startswith(_RESERVED):
                 return _invalid(
                     f"property {name!r}: names that begin with a zero byte are reserved"

@@ -16,6 +16,7 @@ from woodpecker.streaming.auth.requests import own_name, strip_user_prefix
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.batch_meta import Data
+from woodpecker.streaming.core.queues.delays import NOT_STORED
 from woodpecker.streaming.core.read.filters import Common
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Result
@@ -123,6 +124,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             message_max_bytes=settings.message_max_bytes,
             judges_conditions=True,
             guards_keys=True,
+            knows_delays=True,
         )
         if self._memory is not None:
             self._memory.on_delay = self._keep_all_alive
@@ -377,6 +379,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             malformed = malformed or leader.context.authorizer.forgery(
                 prepared.letters_of, self._channel_authorizer.principal
             )
+        if prepared.has_delays and not malformed:
+            malformed = NOT_STORED if batch.ephemeral else leader.queues.delay_problem
         if session is None or denied or leader.refusal or batch.sequence < 0 or batch.ephemeral:
             if problem := self._problem(batch, size, denied, malformed):
                 self._refuse(batch.session, batch.sequence, problem, cost)
