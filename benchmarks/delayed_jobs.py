@@ -90,9 +90,8 @@ async def _measure(folder: str, count: int) -> None:
         async with _serving(folder, is_new=True) as (channel, jobs):
             print(f"a new job takes {await _latency_ms(channel, jobs):.2f} ms in an empty queue")
             await _fill(channel, count)
-            print(
-                f"the queue reads {count:,} jobs in {await _latency_ms(channel, jobs, 1) / 1000:.1f} s"
-            )
+            # This job comes only when the queue has read all earlier ones.
+            await _latency_ms(channel, jobs, 1)
             await jobs.flush()
             print(f"a new job takes {await _latency_ms(channel, jobs):.2f} ms beside them")
             _report_costs(attach.call_args.args[0])

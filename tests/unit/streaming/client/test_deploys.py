@@ -92,3 +92,18 @@ async def test_long_jobs_survive_deploys_and_kills_and_a_crashing_one_is_found(
         if bad:
             letters = (await client.open_channel("jobs.dead-letters")).consume(end="tail")
             assert [int(letter.payload) async for letter in letters] == [BAD]
+
+
+@on_virtual_time
+async def test_jobs_that_were_delayed_run_together_after_a_kill():
+    async with a_town() as (town, client):
+        channel = await client.create_channel("jobs")
+        await fill(channel, JOBS)
+        async with worker(channel, prefetch=JOBS) as jobs:
+            await jobs.nack(await jobs.take(JOBS), delay_s=2)
+        for life in range(2):
+            program = Program(town, f"w{life}", 0, set())
+            await asyncio.sleep(1 if life else 3)
+            assert len(program.running) == JOBS
+            program.kill()
+            await program.end()
