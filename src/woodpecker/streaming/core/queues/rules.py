@@ -174,10 +174,11 @@ def after_death(before: Suspicion | None, held: int) -> Suspicion:
 
 def waiting_of(back: Return) -> Waiting:
     """Return how a message waits that an earlier leader has recorded as returned."""
+    suspicion = None
     if isinstance(back.suspicion, tuple):
         suspicion = Suspicion(*back.suspicion)
-    else:
-        suspicion = Suspicion(1, QUEUE_UNFINISHED) if back.suspicion else None
+    elif back.suspicion:
+        suspicion = Suspicion(1, QUEUE_UNFINISHED)
     return Waiting(back.deliveries, NO_SEQ, back.due_ms, suspicion)
 
 
