@@ -508,6 +508,7 @@ class Channel(Shown):
     lag = mirror(channel_module.Channel.lag)
     reset_subscription = mirror(channel_module.Channel.reset_subscription)
     count = mirror(channel_module.Channel.count)
+    last = mirror(channel_module.Channel.last)
     trim = mirror(channel_module.Channel.trim)
     delete_subscription = mirror(channel_module.Channel.delete_subscription)
     replicas = mirror(channel_module.Channel.replicas)

@@ -16,7 +16,6 @@ from woodpecker.streaming.codec.kafka_records import (
     OpenBatch,
     Outline,
     RecordColumns,
-    read_head,
 )
 from woodpecker.streaming.codec.kafka_writing import RecordHeaders
 from woodpecker.streaming.core.broadcast_origin import ORIGIN
@@ -71,13 +70,6 @@ class Unpacker:
     def parts_from(self, index: int) -> range:
         """Return the numbers of the parts, from the one with this index on."""
         return self._batch.parts_from(index) if self.is_readable else range(1)
-
-    def last_parts(self, count: int) -> range:
-        """Return the numbers of parts that include the last ``count`` messages."""
-        if not self.is_readable:
-            return range(1)
-        # Any of the offsets that compaction has removed may lie among those messages.
-        return self.parts_from(max(0, read_head(self._data).count - count))
 
     def records(self, number: int) -> RecordColumns:
         """Return a part as Kafka's records. The batch must be readable."""

@@ -54,6 +54,7 @@ from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, 
 from woodpecker.streaming.requests.keys import AgreeOnKeys, GuardPartition, GuardStep
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.moved_keys import GetErasure, ListMovedKeys
+from woodpecker.streaming.requests.newest import LocateLast
 from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.requests.queues import RedriveJobs
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
@@ -372,6 +373,7 @@ GRPC = {
     "ListChannels": (ANY_GRANT, fixed(requests.ListChannels(), has_topic)),
     "GetReadPoint": (ANY_GRANT, unary(of_channel(requests.GetReadPoint))),
     "GetReadPoints": (ANY_GRANT, unary(read_points, lambda reply: bool(reply.points))),
+    "LocateLast": (READ, unary(of_channel(LocateLast, count=1))),
     "DescribeTransaction": (ANY_USER, fixed(requests.DescribeTransaction(**TRANSACTION))),
     "AlignTicks": (READ, unary(align_ticks)),
     "ScopeSubscription": (READ, unary(scope_subscription)),

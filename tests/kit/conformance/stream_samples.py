@@ -59,6 +59,7 @@ from woodpecker.streaming.requests.moved_keys import (
     ListMovedKeys,
     MovedKeys,
 )
+from woodpecker.streaming.requests.newest import LastRange, LocateLast
 from woodpecker.streaming.requests.retention import (
     DefaultRetention,
     GetDefaultRetention,
@@ -460,6 +461,10 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             erased_end=PLACE,
             originals={3: 70},
         ),
+    ),
+    (
+        LocateLast(pchannel="p0", vcid=5, count=20, before=PLACE, before_offset=0),
+        LastRange(end=PLACE, start=PLACE, start_offset=7, older_tick=9),
     ),
     (
         requests.GetReadPoints(partitions=[requests.GetReadPoint(pchannel="p0", vcid=5)]),

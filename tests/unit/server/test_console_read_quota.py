@@ -11,11 +11,12 @@ from tests.unit.streaming.test_read_quotas import fill, limit
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Unavailable
-from woodpecker.server.console import changes, messages
+from woodpecker.server.console import changes
 from woodpecker.server.console.asked import Reading, Resetting
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.search import read_messages
 from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.client.read.backwards import Backwards
 from woodpecker.testing.virtual import on_virtual_time
 
 ADVICE = "reading is limited by the quota 'db' to 10 bytes/s.*woodpecker quota set"
@@ -87,14 +88,14 @@ async def test_the_preview_of_a_reset_names_the_quota():
 
 @on_virtual_time
 async def test_the_newest_messages_are_kept_if_older_ones_do_not_arrive(monkeypatch):
-    between = messages._between
+    read = Backwards.read
 
-    async def only_once(*args):
-        monkeypatch.setattr(messages, "_between", lambda *_: asyncio.Event().wait())
-        return await between(*args)
+    async def only_once(walk, keep):
+        monkeypatch.setattr(Backwards, "read", lambda *_: asyncio.Event().wait())
+        walk._count = 5
+        return await read(walk, keep)
 
-    monkeypatch.setattr(messages, "_between", only_once)
-    monkeypatch.setattr(messages, "FIRST_WINDOW", 5)
+    monkeypatch.setattr(Backwards, "read", only_once)
     async with replayed(rate=10**9) as backend:
         page = await read_messages(backend, Reading(name="db", partition=1))
     assert 0 < len(page.messages) < 10

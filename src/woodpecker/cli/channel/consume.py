@@ -81,6 +81,12 @@ SubscriptionName = Annotated[
 ]
 Follow = Annotated[bool, typer.Option("--follow", "-f", help="Keep waiting for new messages.")]
 Limit = Annotated[int | None, typer.Option(min=0, metavar="N", help="Print at most N messages.")]
+Last = Annotated[
+    int | None,
+    typer.Option(
+        min=0, metavar="N", help="Print only the newest N messages, up to 10,000, oldest first."
+    ),
+]
 
 
 class Ack(StrEnum):
@@ -188,6 +194,7 @@ def consume(
     shape: FormOrTable = Output.LINES,
     template: Template = None,
     limit: Limit = None,
+    last: Last = None,
     decode: Decode = False,
     schema_registry: Registry = None,
     record_names: RecordNames = False,
@@ -227,6 +234,7 @@ def consume(
         properties=properties or [],
         shape=flags.checked(follow=follow, template=template),
         limit=limit,
+        last=last,
         template=template,
         registry=registry_of(session, schema_registry, decode=decode),
         names_records=record_names,

@@ -47,11 +47,21 @@ class ConsumeOptions:
     properties: list[str]
     shape: Shape | TableFlags
     limit: int | None
+    last: int | None = None
     template: str | None = None
     registry: SchemaRegistry | None = None
     names_records: bool = False
 
     def __post_init__(self) -> None:
+        others = {
+            "--from": self.start not in (None, "earliest"),
+            "--to": self.end not in (None, "tail"),
+            "--follow": self.follow,
+            "--limit": self.limit is not None,
+            "a table as --format": isinstance(self.shape, TableFlags),
+        }
+        if self.last is not None and (given := [name for name in others if others[name]]):
+            raise InvalidRequest(f"--last does not work with {given[0]}: leave out one of them")
         if self.names_records and self.registry is None:
             raise InvalidRequest("--record-names needs --decode or --schema-registry")
         if self.names_records and isinstance(self.shape, TableFlags):
@@ -229,6 +239,9 @@ async def _explaining_a_wait(runtime: Runtime, channel: Channel) -> AsyncIterato
 async def copy_out(client: StreamingClient, request: ConsumeOptions, out: BinaryIO) -> None:
     """Write what ``request`` names to ``out``. Raises: as ``Channel.consume``; BrokenPipeError."""
     channel = await client.open_channel(request.name)
+    if request.last is not None:
+        await _copy_last(channel, request, request.last, out)
+        return
     start, left = request.begin, request.limit
     end = end_of(request.end)
     if _is_reversed(start, end):
@@ -268,6 +281,14 @@ async def copy_out(client: StreamingClient, request: ConsumeOptions, out: Binary
                 if left == 0:
                     break
     out.flush()
+
+
+async def _copy_last(channel: Channel, request: ConsumeOptions, count: int, out: BinaryIO) -> None:
+    printer = _Printer(request, channel, out)
+    await printer.write(await channel.last(count, where=request.where or ANYTHING))
+    out.flush()
+    # This warns of open transactions.
+    await asyncio.gather(*(_end_in(channel.partition(n), None) for n in range(channel.partitions)))
 
 
 async def copy_subscribed(

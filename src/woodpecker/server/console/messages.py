@@ -15,13 +15,12 @@ from msgspec.structs import replace
 from woodpecker.app.positions import start_of
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scope import Scope
-from woodpecker.base.runtime.work_budget import TURN_WORK
 from woodpecker.errors import InvalidRequest, NotFound, OutOfRange, WoodpeckerError
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.decoding import ChannelDecoding
-from woodpecker.streaming.client.channel import Channel, consume_last, consume_parts
+from woodpecker.streaming.client.channel import Channel, backwards_in, consume_parts
 from woodpecker.streaming.client.messages import Message, TickSignal, id_of
 from woodpecker.streaming.client.read.deliveries import BatchConsumption
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
@@ -29,9 +28,6 @@ from woodpecker.tables.schemas.decoder import Undecodable, schema_id_of
 
 LOOK_FOR_MS = 3_000.0  # for messages that fit a filter, or for the newest ones
 FINISH_MS = 3_000.0  # after that, to finish the range that is being read
-FILTER_S = 2.0  # for the leader to filter the first range
-FIRST_WINDOW = 1_000  # seqs to look back; a log carries other channels too
-SIFTED_MOST = 20_000  # messages that one page filters where batches are too large to read whole
 TAIL_MOST = 200  # messages in one event of the live tail
 KEPT_BYTES = 16 << 20  # of payloads, for one answer
 PAGE_CREDIT_BYTES = 256 << 10
@@ -71,11 +67,6 @@ class Filter:
     def credit_bytes(self) -> int | None:
         """How far to read ahead. Only a search is likely to need much more than one page."""
         return PAGE_CREDIT_BYTES if self.is_empty else None
-
-    def is_passed_by_leader(self, message: Message) -> bool:
-        """Return whether a message passes ``where``."""
-        where = self.where
-        return where.key in (None, message.key or b"") and where.type in (None, message.type or "")
 
     async def select(self, batch: Sequence[Message]) -> Sequence[Message]:
         """Apply the rest of the filter to messages that passed ``where``."""
@@ -154,7 +145,7 @@ class Newest:
     @property
     def is_full(self) -> bool:
         """Whether there is no room for older messages."""
-        return len(self.messages) >= self._most or self._bytes >= KEPT_BYTES
+        return self.has_dropped or len(self.messages) >= self._most or self._bytes >= KEPT_BYTES
 
 
 def position_text(position: Position) -> str:
@@ -169,18 +160,14 @@ async def read_partition(
     *,
     number: int | None = None,
     limit: int = 0,
-    window: int = FIRST_WINDOW,
 ) -> answers.Messages:
-    """Read one partition. ``number`` and ``limit`` replace those of the request.
-
-    The search for the newest messages begins in the last ``window`` seqs of the log.
-    """
+    """Read one partition. ``number`` and ``limit`` replace those of the request."""
     partition = asked.partition if number is None else number
     asked = replace(asked, partition=partition, limit=limit or asked.limit)
     until_ms = backend.runtime.monotonic_ms() + LOOK_FOR_MS
     if asked.start:
         return await _forward(backend, part, asked, until_ms)
-    return await _newest(backend, part, asked, until_ms, min(window, FIRST_WINDOW))
+    return await _newest(backend, part, asked, until_ms)
 
 
 async def _forward(
@@ -222,104 +209,36 @@ async def _forward(
 
 
 async def _newest(
-    backend: Backend, channel: Channel, asked: Reading, until_ms: float, window: int
+    backend: Backend, channel: Channel, asked: Reading, until_ms: float
 ) -> answers.Messages:
-    """Read ever larger ranges before the end, until one has enough messages."""
-    end = await channel.read_point(stable=True)
-    if asked.before:
-        end = min(end, _position(asked.before).before())
-    wanted = Filter(asked, backend.decoding.of(asked.name))
+    """Read backwards until there are enough messages, or the time is up."""
+    decoding, now_ms = backend.decoding.of(asked.name), backend.runtime.monotonic_ms
+    wanted, before = Filter(asked, decoding), _position(asked.before) if asked.before else None
+    walk = backwards_in(channel, asked.limit, wanted.where, before)
 
-    async def read_last(seqs: int) -> tuple[Newest, int]:
-        start = max(0, end.seq - seqs)
-        try:
-            return await _between(channel, start, end, wanted, asked.limit), start
-        except OutOfRange:  # retention has removed that position
-            return await _between(channel, "earliest", end, wanted, asked.limit), 0
+    async def keep(batches: BatchConsumption) -> Newest:
+        kept = Newest(asked.limit)
+        async for batch in batches:
+            kept.add(await wanted.select([one for one in batch if not one.is_ephemeral]))
+        return kept
 
-    newest, start = Newest(asked.limit), end.seq
-    # A page in the middle of a large batch does not need the beginning of that batch.
-    if wanted.is_empty and end.index > asked.limit:
-        with suppress(OutOfRange):
-            near = Position(end.seq, end.index - asked.limit)
-            newest = await _between(channel, near, end, wanted, asked.limit)
-    if not wanted.is_empty and end.index > SIFTED_MOST:
-        return await _sift_last(backend, channel, asked, end)
-    if not newest.is_full:
-        try:
-            async with asyncio.timeout(None if wanted.is_empty else FILTER_S):
-                newest, start = await read_last(window)
-        except TimeoutError:
-            return await _sift_last(backend, channel, asked, end)
-    # A range that is cut short lacks its newest messages, so the previous range is the answer.
+    newest = await walk.read(keep)
+    # A range that is cut short lacks its newest messages, so nothing of it is shown.
     with suppress(TimeoutError):
-        async with asyncio.timeout((until_ms + FINISH_MS - backend.runtime.monotonic_ms()) / 1000):
-            while not newest.is_full and start > 0 and backend.runtime.monotonic_ms() <= until_ms:
-                window *= 10
-                newest, start = await read_last(window)
+        async with asyncio.timeout((until_ms + FINISH_MS - now_ms()) / 1000):
+            while not (newest.is_full or walk.is_done) and now_ms() <= until_ms:
+                newer, newest = newest, await walk.read(keep)
+                newest.add(list(newer.messages))
     found = newest.messages
-    is_all = start == 0 and not newest.is_full
-    oldest = position_text(found[0].position) if found else str(start)
-    return answers.Messages(
-        messages=await _all_shown(found, backend.decoding.of(asked.name), asked),
-        decode_error=wanted.decode_error,
-        next=position_text(end),
-        older="" if is_all else oldest,
-        is_end=not asked.before,
-    )
-
-
-async def _last_before(channel: Channel, end: Position) -> tuple[Newest, str]:
-    """Return the last messages before ``end``, and the position at which the older ones end."""
-    starts = [Position(max(0, end.seq - seqs)) for seqs in (1, 10, 100, FIRST_WINDOW)]
-    if end.index > SIFTED_MOST:
-        starts = [Position(end.seq, end.index - SIFTED_MOST)]
-    while True:
-        start = starts.pop(0)
-        try:
-            last = await _between(channel, start, end, None, SIFTED_MOST)
-            older = position_text(start) if start.seq or start.index else ""
-        except OutOfRange:  # retention has removed that position
-            last, older = await _between(channel, "earliest", end, None, SIFTED_MOST), ""
-        if last.has_dropped or last.is_full:
-            return last, position_text(last.messages[0].position)
-        if not older or not starts:
-            return last, older
-
-
-async def _sift_last(
-    backend: Backend, channel: Channel, asked: Reading, end: Position
-) -> answers.Messages:
-    """Filter only the last messages before ``end``, and point to the older ones."""
-    last, older = await _last_before(channel, end)
-    decoding = backend.decoding.of(asked.name)
-    wanted, found = Filter(asked, decoding), list[Message]()
-    while last.messages and len(found) < asked.limit:
-        some = [last.messages.pop() for _ in range(min(TURN_WORK, len(last.messages)))]
-        found += await wanted.select(list(filter(wanted.is_passed_by_leader, some)))
-        await backend.runtime.sleep_ms(0)
-    found = found[: asked.limit][::-1]
+    older = found[0].position if newest.is_full else None if walk.is_done else walk.position
+    assert walk.end is not None
     return answers.Messages(
         messages=await _all_shown(found, decoding, asked),
         decode_error=wanted.decode_error,
-        next=position_text(end),
-        older=position_text(found[0].position) if len(found) == asked.limit else older,
+        next=position_text(walk.end),
+        older="" if older is None else position_text(older),
         is_end=not asked.before,
     )
-
-
-async def _between(
-    channel: Channel, start: str | int | Position, end: Position, wanted: Filter | None, limit: int
-) -> Newest:
-    newest = Newest(limit)
-    if wanted is None or wanted.is_empty:
-        batches = consume_last(channel, start, end, limit)
-    else:
-        batches = consume_parts(channel, start, end=end, where=wanted.where)
-    async with batches:
-        async for batch in batches:
-            newest.add(await wanted.select(batch) if wanted else batch)
-    return newest
 
 
 def _position(text: str, name: str = "before") -> Position:

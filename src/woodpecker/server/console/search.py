@@ -3,7 +3,6 @@
 import asyncio
 import re
 from bisect import bisect_right
-from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import field
@@ -45,8 +44,6 @@ SLOW_MS = 2_000.0
 NEWEST_S = 4.0
 # Under a quota even a small partition can take long. It is then searched batch by batch.
 LOOK_AHEAD_S = 1.0
-# The first read for the newest messages covers this many times what evenly written partitions need.
-WINDOW_FACTOR = 4
 # Each further read of a partition for the newest messages takes up to this many times more of them.
 GROWTH_FACTOR = 4
 
@@ -87,9 +84,7 @@ async def _read(
         return await _search(backend, channel, range(channel.partitions), asked), channel
     number = asked.partition or 0
     part = channel.partition(number)
-    # If the leader cannot filter the newest messages in time, they are read a second time.
-    attempts = 2 if is_filtered and not asked.start else 1
-    async with slow_reads.in_time(backend, part, attempts * slow_reads.WAIT_S):
+    async with slow_reads.in_time(backend, part, slow_reads.WAIT_S):
         if has_seq and asked.start:
             await _check_seq(part, asked.start)
         if not is_search and not is_resumed:
@@ -124,15 +119,13 @@ async def _newest_of_all(backend: Backend, channel: Channel, asked: Reading) -> 
     share_bytes = KEPT_BYTES // (share * channel.partitions)
     asked = replace(asked, payload_bytes=min(asked.payload_bytes, share_bytes))
     numbers = range(channel.partitions)
-    in_log = Counter(channel.partition(number).pchannel for number in numbers)
     until_ms = backend.runtime.monotonic_ms() + 1000 * NEWEST_S
     wanted = dict.fromkeys(numbers, (share, ""))  # how many messages, and before which position
 
     async def read(number: int) -> answers.Messages:
         part, (limit, before) = channel.partition(number), wanted[number]
-        window = WINDOW_FACTOR * limit * in_log[part.pchannel]
         return await messages.read_partition(
-            backend, part, replace(asked, before=before), number=number, limit=limit, window=window
+            backend, part, replace(asked, before=before), number=number, limit=limit
         )
 
     found: list[answers.Message] = []

@@ -19,6 +19,7 @@ from woodpecker.streaming.client.options import checked_credit_bytes
 from woodpecker.streaming.client.policy import Compaction, compaction_of
 from woodpecker.streaming.client.queues.opening import SharedOptions
 from woodpecker.streaming.client.queues.shared import SharedSubscription
+from woodpecker.streaming.client.read.backwards import Backwards
 from woodpecker.streaming.client.read.bounds import (
     StartInput,
     StartsInput,
@@ -739,14 +740,9 @@ def consume_parts(
     return BatchConsumption.over(deliveries)
 
 
-def consume_last(
-    channel: Channel, start: StartInput, end: StopInput, count: int
-) -> BatchConsumption:
-    """Like ``consume_parts``, for a reader that keeps only the last ``count`` messages."""
-    lanes, layout = channel._lanes, channel._layout  # noqa: SLF001  a class of this module
-    asked = channel._asked(start, end, ANYTHING, ticks=False)  # noqa: SLF001  likewise
-    asked.last = count
-    return BatchConsumption.over(ChannelDeliveries(lanes, layout, asked, None))
+def backwards_in(part: Channel, count: int, where: Where, before: Position | None) -> Backwards:
+    """Return what reads a partition from its end, or from ``before``."""
+    return Backwards(part._env, part._lanes, part._info, count, as_where(where), before)  # noqa: SLF001  a class of this module
 
 
 def consume_until(

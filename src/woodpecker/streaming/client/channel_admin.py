@@ -1,4 +1,4 @@
-"""The methods of a channel that count and trim its messages and administer its readers."""
+"""The methods of a channel that look at and trim its messages and administer its readers."""
 
 import logging
 from dataclasses import replace
@@ -12,7 +12,9 @@ from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout, origin_of
+from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.queues.admin import QueueAdmin
+from woodpecker.streaming.client.read.backwards import last_of
 from woodpecker.streaming.client.read.bounds import StartInput, parse_lasting_start
 from woodpecker.streaming.client.replicas import descriptions
 from woodpecker.streaming.client.replicas.descriptions import ReplicaDescription
@@ -24,7 +26,7 @@ from woodpecker.streaming.client.subscriptions.admin import (
     sum_of,
 )
 from woodpecker.streaming.client.trimming import ChannelTrim, all_of, trim
-from woodpecker.streaming.core.values import Boundary, Position, Start
+from woodpecker.streaming.core.values import ANYTHING, Boundary, Position, Start, Where
 from woodpecker.streaming.requests.replicas import DeleteReplica, ReplicaRef
 
 _log = logging.getLogger("woodpecker.replica")
@@ -80,6 +82,23 @@ class ChannelAdmin(QueueAdmin):
         """
         begin, admins = await self._from(start)
         return sum_of(await together(lambda admin: admin.count_from(begin, count_for_s), admins))
+
+    async def last(self, n: int, *, where: Where = ANYTHING) -> list[Message]:
+        """Return the newest ``n`` messages, oldest first, or all of them if there are fewer.
+
+        They are those with which a ``consume`` would end now, so they stop before an open Kafka
+        transaction. The channel is read from its end, so the cost does not grow with its size,
+        unless ``where`` skips much. Several partitions are merged by their messages' ticks.
+
+        Args:
+            n: How many messages, up to 10,000.
+            where: A filter that the server applies before the messages are counted.
+        Raises:
+            InvalidRequest: An argument is invalid, or you may not read the channel.
+            NotFound: The channel was deleted.
+            Unavailable: No leader answered in time.
+        """
+        return await last_of(self._env, self._lanes, self._layout, n, where)
 
     async def reset_subscription(self, cursor: str, start: StartInput) -> Boundary:
         """Move a subscription to ``start``, which takes the same values as in ``consume``.

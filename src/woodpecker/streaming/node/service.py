@@ -56,6 +56,7 @@ from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.streaming.node.mirror.groups import GroupRequests
 from woodpecker.streaming.node.mirror.partitions import PartitionRequests
 from woodpecker.streaming.node.new_subscriptions import NewSubscriptions
+from woodpecker.streaming.node.newest import locate_last
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.partition_ends import list_ends
 from woodpecker.streaming.node.parts import Parts
@@ -105,6 +106,7 @@ from woodpecker.streaming.requests.holds import CheckPositions, ListHolds, SetHo
 from woodpecker.streaming.requests.keys import GuardPartition
 from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroups, PartitionRequest
 from woodpecker.streaming.requests.moved_keys import GetErasure, ListMovedKeys
+from woodpecker.streaming.requests.newest import LocateLast
 from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.requests.replicas import MeasureBacklog
 from woodpecker.streaming.requests.splits import SplitLog
@@ -133,6 +135,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     ListMovedKeys: list_moved_keys,
     ListEnds: list_ends,
     ListSlowestGroups: list_slowest_groups,
+    LocateLast: locate_last,
     MeasureBacklog: measure_backlog,
     PauseLog: pause_log,
     RestoreGroup: restore_group,

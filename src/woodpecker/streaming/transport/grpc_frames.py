@@ -55,6 +55,7 @@ from woodpecker.streaming.requests import holds as hold_requests
 from woodpecker.streaming.requests import keys as key_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
+from woodpecker.streaming.requests import newest as newest_requests
 from woodpecker.streaming.requests import partitions as partition_requests
 from woodpecker.streaming.requests import parts as part_requests
 from woodpecker.streaming.requests import queues as queue_requests
@@ -121,6 +122,7 @@ def _named() -> dict[str, type[Any]]:
             put_budget,
             frames,
             partition_requests,
+            newest_requests,
             cluster_requests,
             queue_requests,
             retention_requests,

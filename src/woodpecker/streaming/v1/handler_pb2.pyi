@@ -607,6 +607,32 @@ class ReadPoints(_message.Message):
     points: _containers.MessageMap[int, ReadPoint]
     def __init__(self, points: _Optional[_Mapping[int, ReadPoint]] = ...) -> None: ...
 
+class LocateLastRequest(_message.Message):
+    __slots__ = ("pchannel", "vcid", "count", "before", "before_offset")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    vcid: int
+    count: int
+    before: _values_pb2.Position
+    before_offset: int
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., count: _Optional[int] = ..., before: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., before_offset: _Optional[int] = ...) -> None: ...
+
+class LastRange(_message.Message):
+    __slots__ = ("end", "start", "start_offset", "older_tick")
+    END_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    START_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    OLDER_TICK_FIELD_NUMBER: _ClassVar[int]
+    end: _values_pb2.Position
+    start: _values_pb2.Position
+    start_offset: int
+    older_tick: int
+    def __init__(self, end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., start: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., start_offset: _Optional[int] = ..., older_tick: _Optional[int] = ...) -> None: ...
+
 class DescribeTransactionRequest(_message.Message):
     __slots__ = ("pchannel", "producer", "epoch", "txn_number", "vcid")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]

@@ -71,8 +71,7 @@ class Asked:
     origin: PartitionId | None = None  # for the positions that are handed out
     frames: bool = False  # deliver stored messages as they came, without an object for each
     refuses_gap: bool = False  # fail if a start at a tick may have missed messages
-    last: int = 0  # unless 0, all but this many messages at the end of a Kafka batch may be skipped
-    whole: bool = False  # join the parts of each batch; not with ``frames`` or ``last``
+    whole: bool = False  # join the parts of each batch; not with ``frames``
     steps: bool = False  # with ``whole``: let other tasks run between the parts of a Kafka batch
     is_strict: bool = False  # with ``whole``: rather fail than hand out a part
     needs_tombstones_from: Position | None = None  # as in ``Subscribe``
@@ -153,7 +152,7 @@ class Consumer:
             credit_bytes=self.window_bytes,
             ticks=asked.ticks,
             unpacks=is_installed(),
-            unpacks_lazily=asked.frames or asked.last > 0,
+            unpacks_lazily=asked.frames,
             marks_nulls=asked.frames,
             joins=True,
             needs_tombstones_from=asked.needs_tombstones_from,
@@ -455,12 +454,12 @@ def _parts_of(
     packed: Delivery, asked: Asked, origin: PartitionId | None
 ) -> Iterator[tuple[int, Delivery | None]]:
     """Yield the work of each step, and the part that it has unpacked. Only the last has a cost."""
-    frame, last, as_frames = packed.frame, asked.last, asked.frames
+    frame, as_frames = packed.frame, asked.frames
     assert frame is not None
     unpacker = Unpacker(frame.messages.payloads[0])
     for work in unpacker.opening:
         yield work, None
-    numbers = unpacker.last_parts(last) if last else unpacker.parts_from(0)
+    numbers = unpacker.parts_from(0)
     for number in numbers:
         if as_frames and unpacker.is_readable:
             records = unpacker.records(number)
