@@ -456,6 +456,18 @@ class Gauge(Name):
         (),
         "finished broadcasts whose records wait to expire; of the leader",
     )
+    STREAM_ERASURES = (
+        "stream_erasures",
+        "calls",
+        (),
+        "deletions that wait for their erasure; of the leader",
+    )
+    STREAM_ERASURE_AGE = (
+        "stream_erasure_age_ms",
+        "ms",
+        (),
+        "how long the oldest unfinished erasure has waited; of the leader",
+    )
     STREAM_FOLLOWERS = "stream_followers", "streams", (), "clients that follow the leader's map"
 
 

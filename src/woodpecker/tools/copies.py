@@ -340,6 +340,7 @@ _INTERNAL = (
             "PchannelRecord": "state owner former",
             "KeptKeys": "issuer keys fetched_us",
             "CutRecord": "state token epoch ends earlier problem",
+            "ErasureRecord": "asked done since_us",
             "StampRecord": "number token problem",
             "RestoreRecord": "is_finished backup lacks",
             "Rules": "hold",

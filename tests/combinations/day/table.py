@@ -33,6 +33,7 @@ from tests.combinations.day.clients.kafka import KafkaClient
 from tests.combinations.day.clients.python import AsyncioClient, BlockingClient
 from tests.combinations.day.covering import covering_set
 from tests.combinations.day.delayed_jobs import DelayedJobs
+from tests.combinations.day.erasure import Erased
 from tests.combinations.day.expiry import Expiring, Unjoined
 from tests.combinations.day.feature import Feature
 from tests.combinations.day.memory import SmallBudget
@@ -76,6 +77,7 @@ CHOICES = {
     "process": {"idle": Feature, "full": FullProcess},
     "state": {"no_replicas": Feature, "replicas": Replicated},
     "calls": {"few": Feature, "merged": MergedCalls, "delayed": DelayedJobs},
+    "deletion": {"unhurried": Feature, "erased": Erased},
 }
 
 # Pairs that cannot exist.
@@ -86,6 +88,8 @@ IMPOSSIBLE = [
     # Rebalancing needs a second process, and never splits a dedicated log.
     {"service": "standalone", "logs": "split"},
     {"topic": "own_log", "logs": "split"},
+    # An erasure waits for the journal of a dead member.
+    {"service": "one_dead", "deletion": "erased"},
 ]
 
 # The steps that a client cannot do, and the client that does them in its place.
@@ -120,7 +124,9 @@ STAND_INS = {
 }
 
 # It is given, so that a new value cannot leave CI with an easier case.
-IN_CI = "asyncio-compacted_partitions-secret-three-quorum-place-split-ample-full-replicas-merged"
+IN_CI = (
+    "asyncio-compacted_partitions-secret-three-quorum-place-split-ample-full-replicas-merged-erased"
+)
 CASES = covering_set(CHOICES, IMPOSSIBLE, [dict(zip(CHOICES, IN_CI.split("-"), strict=True))])
 
 

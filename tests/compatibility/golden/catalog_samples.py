@@ -6,6 +6,7 @@ from woodpecker.streaming.core.backup.cut import CutRecord, CutState
 from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
+    ErasureRecord,
     Life,
     PchannelRecord,
     TopicDefaults,
@@ -26,6 +27,7 @@ RECREATED_VCHANNEL = VchannelRecord(
 PINNED_PCHANNEL = PchannelRecord(
     name="p20000", log="stream.p20000", log_id="a" * 32, term=3, mode="quorum"
 )
+ERASURE = ErasureRecord(asked=7, done=5, since_us=1_700_000_000_000_000)
 TOPIC_DEFAULTS = TopicDefaults(retention_ms=604_800_000)
 CUT = CutRecord(
     state=CutState.DONE,

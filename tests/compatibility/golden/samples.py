@@ -39,6 +39,7 @@ from tests.compatibility.golden.catalog_samples import (
     CATALOG_HEAD,
     CATALOG_PAGE,
     CUT,
+    ERASURE,
     PINNED_PCHANNEL,
     RECREATED_VCHANNEL,
     RESTORE,
@@ -773,6 +774,11 @@ JSON = [
         file="stream-catalog-head.v1.json",
         make=lambda: stream_records.encode(CATALOG_HEAD, nonce="5" * 32),
         value=CATALOG_HEAD,
+    ),
+    Golden(
+        file="stream-erasure.v1.json",
+        make=lambda: stream_records.encode(ERASURE, nonce="5" * 32),
+        value=ERASURE,
     ),
     Golden(
         file="stream-defaults.v1.json",

@@ -49,6 +49,7 @@ from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
+from woodpecker.streaming.requests.erasure import ScrubLog
 from woodpecker.streaming.requests.finishing import FinishPartition
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
 from woodpecker.streaming.requests.keys import AgreeOnKeys, GuardPartition, GuardStep
@@ -382,6 +383,7 @@ GRPC = {
     "ListCursors": (READ, unary(of_channel(requests.ListCursors))),
     "CheckPositions": (READ, unary(of_channel(holds.CheckPositions))),
     "ListSlowestGroups": (NO_USER, fixed(ListSlowestGroups(pchannel="p0"))),
+    "ScrubLog": (NO_USER, fixed(ScrubLog(pchannel="p0"))),
     "GetErasure": (NO_USER, fixed(GetErasure(pchannel="p0"))),
     "ListMovedKeys": (
         NO_USER,

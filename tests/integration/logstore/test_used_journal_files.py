@@ -163,3 +163,21 @@ async def test_a_spare_that_no_new_file_needs_is_deleted(used, monkeypatch):
     async with asyncio.timeout(20):
         while before.exists() or before.with_suffix(".new").exists():
             await asyncio.sleep(0.02)
+
+
+async def test_replaced_files_keep_the_live_blocks_and_no_dead_one(used):
+    dead = used.blocks[0]
+    used.writer, used.blocks = Writer(used.incarnation, segment_id=8, name=NAME), []
+    await used.append(100)
+    await used.node.set_floor(used.writer.log_id, 8)
+
+    def written_bytes():
+        return b"".join(path.read_bytes() for path in used.path.iterdir()).replace(b"\0", b"")
+
+    assert dead.replace(b"\0", b"") in written_bytes()
+    assert len(written_bytes()) > 400_000
+    async with asyncio.timeout(60):
+        await used.node.upkeep.replace_files()
+    assert dead.replace(b"\0", b"") not in written_bytes()
+    assert len(written_bytes()) < 20_000
+    assert await used.started(used.crashed()) == (used.blocks, True)

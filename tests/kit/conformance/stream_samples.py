@@ -42,6 +42,7 @@ from woodpecker.streaming.requests.backup import (
     RestoreShareGroup,
 )
 from woodpecker.streaming.requests.broadcasts import BroadcastChecked, CheckBroadcast, SendBroadcast
+from woodpecker.streaming.requests.erasure import ScrubLog, ScrubState
 from woodpecker.streaming.requests.finishing import FinishPartition
 from woodpecker.streaming.requests.groups import (
     ConfigureShareGroup,
@@ -423,6 +424,7 @@ _CLUSTER = requests.ClusterState(
     rebalance_advice="n2 is idle",
     is_rebalancing=True,
     rebalance_fault="why",
+    erasure_fault="a backup",
     hot_partitions=[HOT],
     needs_more_logs=True,
     last_rebalance=PastRebalance(at_ms=5, reason="why", changes=["moved log p0"]),
@@ -625,6 +627,10 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             pchannel="p0", vcid=7, unchanged_since=Position(9, 1), origin=PartitionId(7, 0, 5)
         ),
         requests.Done(),
+    ),
+    (
+        ScrubLog(pchannel="p0", token="a" * 32, stage=2),
+        ScrubState(obstacle="a backup", is_needed=True, moved_bytes=7),
     ),
     (
         GetErasure(pchannel="p0", vcids=[7, 8]),

@@ -128,6 +128,9 @@ class SimProcessDisk:
         await self._step()
         self._disk.journal.pop(number, None)
 
+    async def forgo_spares(self, below: int) -> None:
+        """A simulated disk reuses no file."""
+
     def free_bytes(self) -> tuple[int, int]:
         capacity = self._disk.capacity_bytes
         return max(0, capacity - self._disk.used_bytes()), capacity

@@ -106,7 +106,7 @@ OTHERS = {
         GetCommitted, GetDefaultRetention, GetPart, GetReadPoint, GetReadPoints, ListBroadcasts,
         ListChannels, ListCopiedGroups, ListCursors, ListEnds, ListHolds, ListQueues,
         GetErasure, ListMovedKeys, ListSlowestGroups, Locate, LocateLast,
-        MeasureBacklog, Prove, Reach, ReportReplicas, Status, SyncCatalog, VerifyTxn"""
+        MeasureBacklog, Prove, Reach, ReportReplicas, ScrubLog, Status, SyncCatalog, VerifyTxn"""
     ),
     "kafka": _listed(
         """AlterClientQuotas, ApiVersions, ConsumerGroupDescribe, DescribeAcls,

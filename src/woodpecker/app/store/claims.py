@@ -20,7 +20,7 @@ from woodpecker.log.metadata.history import History
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Manifest, Segment
 from woodpecker.log.storage import creating
-from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, ObjectStore
+from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, ObjectStore, scrub_objects
 from woodpecker.log.storage.creating import ensure_object
 
 
@@ -138,6 +138,10 @@ class GuardedStore:
     async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
         await self._check(begins=True)
         return await creating.create_checked(self._inner, key, data, long_lived=long_lived)
+
+    async def scrub(self, prefix: str) -> None:
+        await self._check()
+        await scrub_objects(self._inner, prefix)
 
     async def checks_writes(self) -> bool:
         return await creating.checks_writes(self._inner)

@@ -259,6 +259,16 @@ class ListSegments(Message, frozen=True, tag="list_segments"):
     one_log: bool = False
 
 
+class Scrub(Message, frozen=True, tag="scrub"):
+    """Has the node rid its files of the blocks that no manifest needs. Repeat it with the same token.
+
+    The reply is Status, and is sent at once. Its text says what the node waits for, and is empty
+    once it has finished. Only a node whose status has the field ``scrubs`` knows this request.
+    """
+
+    token: str
+
+
 class Ping(Message, frozen=True, tag="ping"):
     """A keep-alive in either direction. The reply is Done."""
 
@@ -283,7 +293,7 @@ class RefusedReply(Message, frozen=True, tag="refused"):
 
 Request = (
     Hello | Append | Advance | Fence | Repair | Upload | Read | Find | GetObject | Tell | GetStatus
-    | ListSegments | Prove | Ping
+    | ListSegments | Prove | Ping | Scrub
 )  # fmt: skip
 Reply = (
     Challenge | Welcome | Appended | Voted | Stored | Blocks | Found | Object | Status | Proven | Done

@@ -37,6 +37,12 @@ class Maintenance(Protocol):
         Raises: InvalidRequest: the key is of another kind. Unavailable.
         """
 
+    async def release_all(self) -> None:
+        """Read the manifest of every log, and drop the copies that it allows to be dropped.
+
+        Raises: Unavailable, Corrupt.
+        """
+
     async def prove(self) -> Proof:
         """Prove to a client that found this node through a store that both use the same store.
 

@@ -58,6 +58,9 @@ class Disk(Protocol):
     async def delete(self, number: int) -> None:
         """Delete a journal file. Raises: OSError."""
 
+    async def forgo_spares(self, below: int) -> None:
+        """Delete the files that are kept for reuse, and keep none with a lower number. Raises: OSError."""
+
     def free_bytes(self) -> tuple[int, int]:
         """Free and total bytes of the file system. Raises: OSError."""
 

@@ -73,6 +73,7 @@ class DirectoryDisk:
         self._buffers = Buffers(READ_KEEP_BYTES)
         self._made: dict[int, DirectoryJournalFile] = {}  # by this process
         self._spares: list[_Spare] = []
+        self._spares_from = 0  # files with lower numbers are not kept
         self._is_in_place = file_system_of(path) in IN_PLACE_FILE_SYSTEMS
 
     async def load(self, name: str) -> bytes | None:
@@ -111,6 +112,16 @@ class DirectoryDisk:
             self._spares.append(spare)
             asyncio.get_running_loop().call_later(SPARE_S, self._expire, spare)
 
+    async def forgo_spares(self, below: int) -> None:
+        self._spares_from = below
+        self._spares.clear()
+        await self._names.start(self._drop_spares)
+
+    def _drop_spares(self) -> None:
+        for path in self.path.glob(f"*{_NEW}"):
+            if path.stem.isdigit():
+                path.unlink()
+
     def _expire(self, spare: _Spare) -> None:
         """Delete a spare that no new file has needed, so that a quiet node frees its space."""
         if spare in self._spares and self._lock >= 0:
@@ -134,6 +145,8 @@ class DirectoryDisk:
 
     def _as_spare(self, file: DirectoryJournalFile) -> _Spare | None:
         """Describe a file as a spare, or return None if it is not worth keeping."""
+        if file.number < self._spares_from:
+            return None
         if not self._is_in_place or not spares.is_journal_worth_keeping(
             file.end / file.size_bytes, kept=len(self._spares), free_bytes=self.free_bytes()[0]
         ):

@@ -197,6 +197,11 @@ class Journal:
                 self.files[number] = await self._disk.create(number, self._file_bytes)
                 self._start_writing()
 
+    def leave_file(self) -> None:
+        """Go on to the next file, which must exist. Put a record before awaiting anything."""
+        self._finish_open()
+        self._begin_next_file()
+
     # --- internals ---
 
     @property

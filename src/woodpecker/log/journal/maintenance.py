@@ -14,6 +14,7 @@ from functools import partial
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import delay_ms
 from woodpecker.base.runtime.scope import Scope
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Conflict, Fenced, NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats.compression import Buffer
@@ -182,6 +183,16 @@ class NodeMaintenance:
     ) -> tuple[int | None, Buffer]:
         """Return the size and bytes of an object, as ``Maintenance.get_object`` describes."""
         return await self._objects.get(storage, key, start, length)
+
+    async def release_all(self) -> None:
+        """Raise the floors of all logs now, as ``Maintenance.release_all`` describes."""
+
+        async def release(held: tuple[str, str]) -> None:
+            log_id, name = held
+            if name and (manifest := (await self._env.catalog.load(name)).manifest):
+                await self._release_copies(manifest, log_id)
+
+        await in_pool(release, self._holder.held_logs(), CONCURRENT_READS)
 
     async def prove(self) -> Proof:
         """Prove to a client which store this node uses."""

@@ -34,6 +34,7 @@ from woodpecker.log.formats.messages import (
     Read,
     Repair,
     Request,
+    Scrub,
     Status,
     Tell,
     Upload,
@@ -47,6 +48,7 @@ from woodpecker.log.journal.disk import Disk
 from woodpecker.log.journal.journal import LARGE_BYTES, Journal
 from woodpecker.log.journal.reading import Reading
 from woodpecker.log.journal.replay import Replayed, replay, store_identity
+from woodpecker.log.journal.scrubbing import Scrubbing
 from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.journal.tail_cache import TailCache
 from woodpecker.log.journal.upkeep import JournalUpkeep
@@ -115,6 +117,7 @@ class Node:
         self._keeper: Maintenance | None = None
         self._stopped = asyncio.Event()
         self._scope = Scope(runtime)
+        self.scrubbing = Scrubbing(self.upkeep, self._scope)
         self._serve: dict[type, Serve] = {
             Append: self.writing.append,
             Advance: self.writing.advance,
@@ -126,6 +129,7 @@ class Node:
             GetObject: self._get_object,
             Tell: self._tell,
             Prove: self._prove,
+            Scrub: self._scrub,
             GetStatus: lambda _, __, responder: _reply_json(responder, self.status()),
             ListSegments: self._list_segments,
             Ping: lambda _, __, responder: responder.reply(Done()),
@@ -350,6 +354,12 @@ class Node:
 
         self._scope.background(_answered(work(), responder), "proof of the store")
 
+    def _scrub(self, request: Scrub, _payload: memoryview, responder: Responder) -> None:
+        if not request.token:
+            raise InvalidRequest("a scrub needs a token")
+        obstacle = self.scrubbing.obstacle(request.token, self._needed_keeper().release_all)
+        responder.reply(Status(text=obstacle.encode()))
+
     def _list_segments(
         self, request: ListSegments, _payload: memoryview, responder: Responder
     ) -> None:
@@ -437,6 +447,7 @@ def status_of(node: Node) -> Facts:
             "bytes": node.copies.unsealed_bytes,
         },
         "copies": node.copies.count,
+        "scrubs": node.scrubbing.count,
         "queue": {"records": journal.queued_records, "bytes": journal.queued_bytes},
         "sync": {"count": journal.syncs, **_percentiles(journal.latencies_ms)},
         "journal": {

@@ -24,6 +24,8 @@ LIVE_SHARE = 0.25  # but only if at most this fraction of the file is live
 HURRIED_SHARE = 0.5  # the same above the soft watermark
 WRITERS_RESERVE = 8  # writers may not use the last 1/n of the last file
 REPAIRS_RESERVE = 32  # neither writers nor repairs may use the last 1/n
+# Most live blocks of a full file that must be replaced are sealed within this time, and need no move.
+REPLACING_PATIENCE_MS = 90_000.0
 
 FINE, SOFT, HARD = 0, 1, 2
 
@@ -40,6 +42,7 @@ class JournalUpkeep:
       complete, earlier files matter only for their live blocks.
     - It deletes a file without live blocks, once the records that made it obsolete are synced.
     - It rewrites the few live blocks of a mostly dead old file, so that the file can be deleted.
+    - On request it does so with all files, and so leaves no dead block on the disk.
 
     Attributes:
         pressure: the disk pressure, as reported in ``Appended``.
@@ -72,6 +75,9 @@ class JournalUpkeep:
         self._checkpoint_end = 0
         self._is_short = False  # there was no room for the next file
         self._stuck: dict[int, None] = {}  # files with a block that can no longer be read
+        self._replacing: asyncio.Event | None = None  # is set once the files are replaced
+        self._replaced_below = 0  # the first file that may stay, or 0 until that is chosen
+        self._replacing_ms = 0.0
 
     def wake(self) -> None:
         """Check for work, for example after a file was started or copies were dropped."""
@@ -99,6 +105,20 @@ class JournalUpkeep:
                 return  # the journal has failed: the node stops
             except OSError as error:
                 _log.warning("journal upkeep failed and will be retried: %s", error)
+
+    async def replace_files(self) -> None:
+        """Return once no file has a block that is dead now. Only one call may run at a time."""
+        self._replacing, self._replaced_below = asyncio.Event(), 0
+        self.wake()
+        await self._replacing.wait()
+
+    def replacing_obstacle(self) -> str:
+        """Say what ``replace_files`` waits for."""
+        if self._is_short or not self._has_room_to_leave():
+            return "has no room to replace its files: free space on its disk"
+        if self._stuck:
+            return "keeps a file with an unreadable block until that block's segment is sealed"
+        return "is replacing its files"
 
     def admits(self, size_bytes: int) -> bool:
         """Whether there is room for a block of a writer."""
@@ -141,7 +161,35 @@ class JournalUpkeep:
         if self._checkpoint_end < self._journal.current:
             await self._write_checkpoint()
             return True
-        return await self._move_live_blocks()
+        return await self._step_of_replacing() or await self._move_live_blocks()
+
+    async def _step_of_replacing(self) -> bool:
+        journal = self._journal
+        if self._replacing is None:
+            return False
+        if not self._replaced_below:
+            # The next file may be a reused one, with old blocks behind its mark.
+            below = journal.current + 2
+            await self._disk.forgo_spares(below)
+            self._replaced_below, self._replacing_ms = below, self._runtime.monotonic_ms()
+            return True
+        if min(journal.files) >= self._replaced_below:
+            # A deletion may have failed after its file was closed.
+            for number in await self._disk.files():
+                if number < self._replaced_below:
+                    await self._disk.delete(number)
+            self._replacing.set()
+            self._replacing = None
+        elif journal.current < self._replaced_below and self._has_room_to_leave():
+            journal.leave_file()
+            await self._write_checkpoint()
+            return True
+        return False
+
+    def _has_room_to_leave(self) -> bool:
+        """Whether writers would not notice if the rest of the current file were lost."""
+        used_bytes = self.used_bytes + self._journal.room_bytes
+        return self._journal.has_next and used_bytes < self._settings.soft_full * self.room_bytes
 
     async def _make_files(self) -> bool:
         """Try to create the current and the next file, and return whether both exist."""
@@ -254,8 +302,12 @@ class JournalUpkeep:
 
     def _is_worth_moving(self, number: int) -> bool:
         hurried = self.pressure >= SOFT
-        if number in self._stuck or (number > self._journal.current - OLD_FILES and not hurried):
+        must_go = number < self._replaced_below
+        is_old = number <= self._journal.current - OLD_FILES
+        if number in self._stuck or not (is_old or hurried or must_go):
             return False
+        if must_go and self._runtime.monotonic_ms() >= self._replacing_ms + REPLACING_PATIENCE_MS:
+            return True
         share = HURRIED_SHARE if hurried else LIVE_SHARE
         return self._live_bytes(number) <= share * self._settings.file_bytes
 

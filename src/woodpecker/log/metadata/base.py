@@ -121,3 +121,20 @@ class Clustered(Protocol):
 
     async def has_twin(self, url: str, store_id: str) -> bool:
         """Whether other servers at ``url`` answer with another copy of that store's records."""
+
+
+@runtime_checkable
+class KeepsOldValues(Protocol):
+    """An optional capability of a ``MetadataStore``. etcd lacks it: its history is its operator's."""
+
+    async def scrub(self, prefixes: Sequence[str]) -> None:
+        """Remove every replaced or removed value of these keys, or below those that end in a slash.
+
+        Raises: Unavailable: some may be left, so call it again.
+        """
+
+
+async def scrub_records(store: MetadataStore, prefixes: Sequence[str]) -> None:
+    """Scrub a store that can be scrubbed. Raises: as ``KeepsOldValues.scrub``."""
+    if isinstance(store, KeepsOldValues):
+        await store.scrub(prefixes)

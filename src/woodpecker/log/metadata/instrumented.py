@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.log.metadata.base import Lease, MetadataStore, Record
+from woodpecker.log.metadata.base import Lease, MetadataStore, Record, scrub_records
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter, Histogram
 from woodpecker.observability.requests import Requests
@@ -54,6 +54,9 @@ class InstrumentedMetadata:
     async def announce(self, key: str, value: bytes, ttl_ms: int) -> Lease:
         with self._requests.one("announce"):
             return await self._inner.announce(key, value, ttl_ms)
+
+    async def scrub(self, prefixes: Sequence[str]) -> None:
+        await scrub_records(self._inner, prefixes)
 
     async def close(self) -> None:
         await self._inner.close()

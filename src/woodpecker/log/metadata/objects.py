@@ -22,7 +22,7 @@ from woodpecker.errors import (
 from woodpecker.log.metadata.base import ANY_VERSION, Record
 from woodpecker.log.metadata.checks import check_key, check_value
 from woodpecker.log.metadata.lease import LeasesAsRecords, RecordLeases
-from woodpecker.log.storage.base import ObjectInfo, ObjectStore
+from woodpecker.log.storage.base import ObjectInfo, ObjectStore, scrub_objects
 
 LISTED_BYTES = 32 << 20  # records kept from listings
 PARALLEL_GETS = 64
@@ -113,6 +113,12 @@ class ObjectMetadata(LeasesAsRecords):
         self._polls[key] = _Poll(version, min(2 * poll.pause_ms, POLL_MAX_MS))
         pause_ms = poll.pause_ms * (0.75 + self._runtime.random() / 2)
         await self._runtime.sleep_ms(min(pause_ms, timeout_ms))
+
+    async def scrub(self, prefixes: Sequence[str]) -> None:
+        """Remove the old versions that a directory keeps. Those of a bucket are its owner's."""
+        self._check_open()
+        for prefix in prefixes:
+            await scrub_objects(self._store, prefix)
 
     async def close(self) -> None:
         self._closed = True

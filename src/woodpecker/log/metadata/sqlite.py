@@ -85,6 +85,10 @@ class SqliteMetadata(LeasesAsRecords):
         self._check_open()
         await self._waits.wait(key, version, timeout_ms)
 
+    async def scrub(self, prefixes: Sequence[str]) -> None:
+        """Rebuild the whole file without its old values. Other calls wait meanwhile."""
+        await self._write(RecordDatabase.scrub, joins=False)
+
     async def close(self) -> None:
         if self._closed:
             return
@@ -96,7 +100,7 @@ class SqliteMetadata(LeasesAsRecords):
         finally:
             self._worker.stop()
 
-    async def _write[T](self, work: Callable[[RecordDatabase], T]) -> T:
+    async def _write[T](self, work: Callable[[RecordDatabase], T], *, joins: bool = True) -> T:
         def checked(database: _Database) -> T:
             if not isinstance(database, RecordDatabase):
                 raise InvalidRequest(
@@ -104,7 +108,7 @@ class SqliteMetadata(LeasesAsRecords):
                 )
             return work(database)
 
-        return await self._call(checked, joins=True, writes=True)
+        return await self._call(checked, joins=joins, writes=True)
 
     async def _call[T](
         self, work: Callable[[_Database], T], *, joins: bool = False, writes: bool = False

@@ -99,6 +99,17 @@ class RecordDatabase:
             self.wait_at_most(CHECKPOINT_BUSY_MS)
             self._db.execute("PRAGMA wal_checkpoint(FULL)").fetchone()
 
+    def scrub(self) -> None:
+        """Leave no replaced or removed value in the database or its journal.
+
+        ``secure_delete`` would miss what was deleted without it, and the copies of moved cells.
+        """
+        with translated(self._path, writes=False):
+            self._db.execute("VACUUM")
+            is_busy, _, _ = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+        if is_busy:
+            raise Unavailable(f"another process keeps reading {self._path}, and so its old values")
+
     def get(self, key: str) -> Record | None:
         with translated(self._path, writes=False):
             return select_one(self._db, key)

@@ -21,7 +21,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.pace import Pace
 from woodpecker.log.formats.block import Block, BlockHeader, PackedBlock
 from woodpecker.log.rules.ids import ZERO_DIGEST, Kind, State
-from woodpecker.log.rules.manifest import End, Manifest, Segment, SegmentLocation
+from woodpecker.log.rules.manifest import End, Manifest, Member, Segment, SegmentLocation
 from woodpecker.log.rules.register import BlockFacts
 from woodpecker.log.storage.base import ObjectStore
 
@@ -369,3 +369,11 @@ class SegmentStore(Protocol):
 
     async def close(self) -> None:
         """Release the store's resources."""
+
+
+@runtime_checkable
+class HasJournals(Protocol):
+    """A ``SegmentStore`` whose blocks lie in the journals of LogStore nodes."""
+
+    async def scrub(self, members: Sequence[Member], token: str) -> None:
+        """Have these nodes rid their files of dead blocks. Raises: Unavailable until all have."""

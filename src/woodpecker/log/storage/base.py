@@ -125,6 +125,23 @@ class ObjectStore(Protocol):
 
 
 @runtime_checkable
+class KeepsRemains(Protocol):
+    """An optional capability of an ``ObjectStore`` that keeps bytes which no listing shows."""
+
+    async def scrub(self, prefix: str) -> None:
+        """Remove such bytes below a prefix that ends in a slash, or those of one record's key.
+
+        Raises: Unavailable: some are left, so call it again.
+        """
+
+
+async def scrub_objects(store: ObjectStore, prefix: str) -> None:
+    """Scrub a store that can be scrubbed. Every wrapper of a store must pass this on."""
+    if isinstance(store, KeepsRemains):
+        await store.scrub(prefix)
+
+
+@runtime_checkable
 class SyncingStore(Protocol):
     """An optional capability of an ``ObjectStore``. Use it through ``creating.py``."""
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.log.storage import creating
-from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, ObjectStore
+from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, ObjectStore, scrub_objects
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter, Histogram
 from woodpecker.observability.requests import Requests
@@ -43,6 +43,9 @@ class InstrumentedStore:
             self._probes += new
             self._observer.count(Counter.STORE_REQUESTS, new, op="create", result="probe")
         return checked
+
+    async def scrub(self, prefix: str) -> None:
+        await scrub_objects(self._inner, prefix)
 
     async def checks_writes(self) -> bool:
         return await creating.checks_writes(self._inner)

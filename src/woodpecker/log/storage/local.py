@@ -41,6 +41,7 @@ from woodpecker.log.storage.local_large import LargeWriter, check_end, read_dire
 from woodpecker.log.storage.local_mount import Mount
 from woodpecker.log.storage.local_paths import KeyPaths
 from woodpecker.log.storage.local_records import RECORD_SUFFIX, RecordFiles, Version
+from woodpecker.log.storage.local_scrubbing import scrub
 from woodpecker.log.storage.names import BulkLength, byte_range, is_record
 
 PAGE_OBJECTS = 1000
@@ -176,6 +177,15 @@ class LocalObjectStore:
     async def checks_writes(self) -> bool:
         """Return whether each write is known to be synced and checked, as on a local disk [L63]."""
         return self._mount.is_local or await self._read("probe", lambda: self._mount.is_local)
+
+    async def scrub(self, prefix: str) -> None:
+        """Remove abandoned temporary files and the old versions of records, as the port describes."""
+        now_ms = await self.clock_ms() or 0
+        if young := await self._write_scratch(prefix, partial(scrub, self._root, prefix, now_ms)):
+            minutes = files.LARGE_TEMP_MAX_AGE_MS // 60_000
+            raise Unavailable(
+                f"the half-written file {young} is kept until it is {minutes} minutes old"
+            )
 
     def local_path(self, key: str) -> Path | None:
         self._paths.check(key)

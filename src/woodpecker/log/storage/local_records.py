@@ -18,6 +18,7 @@ says that the record was deleted. Rules:
 import contextlib
 import os
 import zlib
+from collections.abc import Iterable
 from functools import partial
 
 from woodpecker.base.host.syncs import sync_file
@@ -159,6 +160,15 @@ class RecordFiles:
             sweep_temps(path, now_ms)
 
 
+def drop_old_versions(path: str, names: Iterable[str]) -> None:
+    """Clean a record down to its newest version, given the names in its directory. Raises: OSError."""
+    if numbers := _numbers_among(names):
+        if os.path.isfile(plain := path.removesuffix(RECORD_SUFFIX)):
+            _remove(plain)
+        for old in numbers[:-1]:  # ascending: see the module's rules
+            _remove(_version_path(path, old))
+
+
 def _remove(path: str) -> None:
     with contextlib.suppress(FileNotFoundError):
         os.unlink(path)
@@ -173,6 +183,10 @@ def _numbers(mount: Mount, path: str) -> list[int]:
         names = [entry.name for entry in mount.entries(path)]
     except FileNotFoundError:
         return []
+    return _numbers_among(names)
+
+
+def _numbers_among(names: Iterable[str]) -> list[int]:
     return sorted(int(name) for name in names if len(name) == _DIGITS and name.isdigit())
 
 

@@ -9,7 +9,7 @@ from woodpecker.log.rules.commands import AlterLog, Command
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.space import SHORT_LIVED, Layout, layout_of
-from woodpecker.log.upkeep import retention
+from woodpecker.log.upkeep import retention, scrubbing
 from woodpecker.log.upkeep.kept import on_kept
 from woodpecker.log.write.writer import LogWriter
 
@@ -113,6 +113,14 @@ class LogSpace:
             self._env, self._name, self._owner.log_id, before=before, ignoring=ignoring
         )
         return report.trim_point
+
+    async def check_not_held(self) -> None:
+        """Raise Unavailable if a backup keeps the log's bytes from being deleted [L33]."""
+        await scrubbing.check_not_held(self._env, self._name, self._owner.log_id)
+
+    async def scrub(self, before: int) -> None:
+        """Delete all that is left of the trimmed entries below a seq. Raises: Unavailable."""
+        await scrubbing.scrub_trimmed(self._env, self._name, self._owner.log_id, before)
 
     async def mark_short_lived(self) -> None:
         """Record that the log's segments are usually trimmed within minutes of being closed.

@@ -62,6 +62,7 @@ OVERLOAD_ADVICE: dict[str, tuple[str, str]] = {
 
 # The cost is measured over a few seconds, so it varies around a limit that is kept.
 CLEARLY_ABOVE = 1.25
+ERASURE_MANUAL = "woodpecker docs channel-life"
 COST_MANUAL = "woodpecker docs cost"
 
 NAMED_PRODUCERS = 5
@@ -106,6 +107,9 @@ def needs_of(
     found += _of_slowed(others)
     found += _of_holders(served)
     found += _of_blocked_letters(served)
+    if fault := state.erasure_fault:
+        text = f"An erasure is overdue, so deleted channels are still in the store: {fault}."
+        found.append(Need(level=PROBLEM, text=text, command=ERASURE_MANUAL))
     if advice := state.rebalance_advice:
         found.append(Need(level=NOTICE, text=advice, command="woodpecker cluster rebalance"))
     if state.needs_more_logs:

@@ -404,14 +404,15 @@ class StreamingClient:
             if_vcid: As in ``alter_channel``.
             unchanged_since: Delete the channel only if nothing was written beyond this position or
                 bookmark. The channel must have one partition.
-            erase: Return only once the channel's bytes have left the store.
+            erase: Return only once the channel's bytes have left the store, even if it was deleted
+                earlier. The call then waits for up to 15 minutes, whatever the client's timeout.
         Raises:
             NotFound: There is no such channel, and ``missing_ok`` is false.
             Conflict: The channel has changed since ``unchanged_since``.
             InvalidRequest: The channel is protected.
             Unavailable: The service is unreachable.
-            OutcomeUnknown: The channel may have been deleted. Repeat the call with
-                ``missing_ok=True``.
+            OutcomeUnknown: The channel may have been deleted, or something still keeps the bytes
+                that are to be erased. Repeat the call with ``missing_ok=True``.
         """
         self._check()
         try:

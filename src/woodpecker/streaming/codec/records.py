@@ -30,6 +30,7 @@ from woodpecker.streaming.core.records import (
     CheckpointsRecord,
     CoordinatorRecord,
     Counters,
+    ErasureRecord,
     Features,
     KafkaBrokers,
     NodeRecord,
@@ -74,6 +75,7 @@ _KINDS: dict[type[object], str] = {
     KeptKeys: "issuerkeys",
     LayoutRecord: "slayout",
     CutRecord: "scut",
+    ErasureRecord: "serasure",
     StampRecord: "sstamp",
     SettingsNote: "ssettings",
     AccessNote: "saccessnote",
@@ -121,6 +123,7 @@ ACCESS = Key(path=f"{ROOT}access", type=Rules)
 LAYOUT = Key(path=f"{ROOT}layout", type=LayoutRecord)
 # These are outside ROOT too, because a backup must not copy them.
 CUT = Key(path="meta/cut", type=CutRecord)
+ERASURE = Key(path="meta/erasure", type=ErasureRecord)
 STAMP = Key(path="meta/stamp", type=StampRecord)
 RESTORE = Key(path=keys.RESTORE, type=RestoreRecord)
 

@@ -65,8 +65,6 @@ class Deletions:
         if request.vcid not in (0, seen.record.vcid):
             raise other_channel(seen.record, request.vcid)
         await self._stamps.check(needs_bucket=False, may_delete=True)
-        if request.erase:
-            raise _not_offered("erase")
         if request.unchanged_since is not None:
             raise _not_offered("unchanged_since")
         await self._delete(seen.record, request.request, seen)

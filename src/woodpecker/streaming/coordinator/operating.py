@@ -51,6 +51,7 @@ class Operations:
         balancer: Balancer,
         rebalancer: Rebalancer,
         examiner: Examiner,
+        erasure_fault: Callable[[], str],
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
@@ -62,6 +63,7 @@ class Operations:
         self._balancer = balancer
         self._rebalancer = rebalancer
         self._examiner = examiner
+        self._erasure_fault = erasure_fault
 
     async def describe(self, request: DescribeCluster) -> ClusterState:
         """The service at a glance."""
@@ -84,6 +86,7 @@ class Operations:
             rebalance_fault=self._rebalancer.fault,
             broken_links=self._examiner.broken_links,
             store_fault=self._examiner.store_fault,
+            erasure_fault=self._erasure_fault(),
         )
 
     async def move(self, request: Move) -> Done:

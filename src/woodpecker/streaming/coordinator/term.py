@@ -20,6 +20,7 @@ from woodpecker.streaming.coordinator.channels import ChannelManager
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.cutting import Cuts
 from woodpecker.streaming.coordinator.discovering import Publisher
+from woodpecker.streaming.coordinator.erasing import Erasures
 from woodpecker.streaming.coordinator.examining import Examiner
 from woodpecker.streaming.coordinator.forgetting import Forgetter
 from woodpecker.streaming.coordinator.holds import Holds
@@ -110,6 +111,7 @@ class CoordinatorTerm:
             self.membership.all_statuses,
             self.publisher.connections,
         )
+        self.erasures = Erasures(context, owners, self.channels, self.replicas, self._level)
         self.broadcasts = BroadcastManager(context, owners)
         self._cuts = Cuts(context, owners, self.assigner.records, self.membership.is_writing)
         self.rebalancer = Rebalancer(
@@ -131,6 +133,7 @@ class CoordinatorTerm:
             self.balancer,
             self.rebalancer,
             self.examiner,
+            lambda: self.erasures.fault,
         )
         return {
             requests.Locate: self.channels.locate,
@@ -138,7 +141,7 @@ class CoordinatorTerm:
             requests.SyncCatalog: self._sync_catalog,
             requests.CreateChannel: self.channels.create,
             requests.ChangeChannel: self.channels.change,
-            requests.DeleteChannel: self.channels.deletions.delete,
+            requests.DeleteChannel: self.erasures.delete,
             requests.ScopeSubscription: self.channels.scope,
             requests.AlignTicks: self.channels.align_ticks,
             AgreeOnKeys: self.channels.agree_on_keys,
@@ -233,6 +236,7 @@ class CoordinatorTerm:
             "replicas": self.replicas.run,
             "adoption": partial(self.replicas.adopting.run, self.membership.all_statuses),
             "rebalancing": self.rebalancer.run,
+            "erasures": self.erasures.run,
             "cuts": self._cuts.run,
             "gauges": self._show_gauges,
         }
@@ -270,6 +274,8 @@ class CoordinatorTerm:
         unassigned = states.total() - states[Assignment.ASSIGNED]
         gauge(Gauge.STREAM_UNASSIGNED, 0 if is_over else unassigned)
         gauge(Gauge.STREAM_BROADCASTS_EXPIRING, 0 if is_over else self.broadcasts.expiring)
+        gauge(Gauge.STREAM_ERASURES, 0 if is_over else self.erasures.waiting)
+        gauge(Gauge.STREAM_ERASURE_AGE, 0 if is_over else self.erasures.waited_ms)
         counts = (
             (Gauge.STREAM_ASSIGNMENTS, "state", Assignment, states),
             (Gauge.STREAM_NODES, "standing", NodeHealth, self.membership.standings()),

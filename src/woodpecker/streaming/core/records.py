@@ -18,6 +18,7 @@
 ``stream/restored/<p>``   backup.adoption.RestoredLog
 ``stream/alive/...``      process of a node or coordinator while it runs; etcd only, under a lease
 ``meta/cut``              backup.cut.CutRecord
+``meta/erasure``          ErasureRecord
 ``meta/stamp``            backup.stamps.StampRecord
 ``meta/restore``          woodpecker.log.formats.records.RestoreRecord
 ``meta/issuers/<hash>``   access.tokens.KeptKeys
@@ -251,6 +252,19 @@ class TopicDefaults:
     """The cluster's defaults for topics. None means that no default is set."""
 
     retention_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ErasureRecord:
+    """Counts the calls for an erasure, and those that are finished. It names no channel.
+
+    Attributes:
+        since_us: no unfinished call is older than this.
+    """
+
+    asked: int = 0
+    done: int = 0
+    since_us: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,6 +16,7 @@ STRAY_KEY = "stray key"  # a reason of INVALID, which sets ``actual`` to the num
 FINISHED = "finished"  # a reason of INVALID and ABORTED: the channel takes no more messages
 FOREIGN = "foreign position"  # a reason of INVALID, which also sets ``earliest``
 MEMBERS_ONLY = "members only"  # a reason of DENIED: the request needs a member's signature
+ERASING = "erasing"  # a reason of LATER: the deletion is done, and the caller waits for its erasure
 CUT_OFF = "cut off"  # a reason of OUT_OF_RANGE: the position is not in this log's history
 
 

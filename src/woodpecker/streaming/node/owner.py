@@ -57,6 +57,7 @@ from woodpecker.streaming.node.upkeep.forks import load_history, save_fork
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
 from woodpecker.streaming.node.upkeep.restore import Restoring
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
+from woodpecker.streaming.requests.erasure import ScrubLog, ScrubState
 from woodpecker.streaming.requests.splits import Portion
 
 RETRY_MS = 500.0
@@ -169,6 +170,12 @@ class PchannelOwner:
             self._tell(machine.WriterEnded(is_mine=False, monotonic_ms=now_ms))
         else:
             self._tell(machine.Broke(reason=reason))
+
+    def scrub(self, request: ScrubLog) -> ScrubState:
+        """Answer for the serving leader. Raises: Unavailable, InvalidRequest."""
+        if self._upkeep is None:
+            raise Unavailable(f"the leader of {self.name} is still starting: try again")
+        return self._upkeep.scrubbing.answer(request)
 
     async def split(self, portions: Sequence[Portion]) -> None:
         """Split the log of the serving leader, or wait for the split that it has begun.

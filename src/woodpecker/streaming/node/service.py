@@ -100,6 +100,7 @@ from woodpecker.streaming.reachability import LinkProbe
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, RestoreShareGroup
 from woodpecker.streaming.requests.base import members_only
+from woodpecker.streaming.requests.erasure import ScrubLog
 from woodpecker.streaming.requests.finishing import FinishPartition
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
 from woodpecker.streaming.requests.holds import CheckPositions, ListHolds, SetHold
@@ -554,6 +555,13 @@ class StreamingNode:
             return await self._children.call(child, request)
         if isinstance(request, requests.AppendControl):
             return await self._control(request)
+        if isinstance(request, ScrubLog):
+            leader = self.leader_of(request.pchannel)
+            state = self._owners[request.pchannel].scrub(request)
+            if not (state.obstacle or state.is_needed):
+                # A successor may have deleted a channel that this leader knows nothing of.
+                await leader.prove()
+            return state
         if isinstance(request, PartitionRequest):
             return await PartitionRequests(self.leader_of(request.pchannel)).answer(request)
         if isinstance(request, CommitMirrored | ListCopiedGroups):

@@ -297,6 +297,7 @@ class ClusterState:
     last_rebalance: PastRebalance | None = None  # by this coordinator
     broken_links: Sequence[BrokenLink] = ()
     store_fault: str = ""  # the store's answer, if the probes of all members fail
+    erasure_fault: str = ""  # what keeps the bytes of deleted channels, if an erasure is overdue
 
 
 @declare(Service.COORDINATOR, needs=Action.OPERATE, audit="move pchannel")

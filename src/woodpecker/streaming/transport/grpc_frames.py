@@ -44,7 +44,7 @@ from woodpecker.streaming.message_columns import (
 from woodpecker.streaming.message_columns import (
     packed as packed_properties,
 )
-from woodpecker.streaming.requests import Request, moved_keys
+from woodpecker.streaming.requests import Request, erasure, moved_keys
 from woodpecker.streaming.requests import adoption as adoption_requests
 from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import broadcasts as broadcast_requests
@@ -139,6 +139,7 @@ def _named() -> dict[str, type[Any]]:
             hold_requests,
             key_requests,
             moved_keys,
+            erasure,
             broadcast_requests,
         )
         for kind in vars(module).values()

@@ -434,7 +434,7 @@ class PchannelInfo(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., log: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., waits_for: _Optional[str] = ..., status: _Optional[_Union[_manager_pb2.PchannelStatus, _Mapping]] = ..., mode: _Optional[str] = ...) -> None: ...
 
 class ClusterState(_message.Message):
-    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault", "hot_partitions", "needs_more_logs", "last_rebalance", "broken_links", "store_fault")
+    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault", "hot_partitions", "needs_more_logs", "last_rebalance", "broken_links", "store_fault", "erasure_fault")
     COORDINATOR_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
@@ -449,6 +449,7 @@ class ClusterState(_message.Message):
     LAST_REBALANCE_FIELD_NUMBER: _ClassVar[int]
     BROKEN_LINKS_FIELD_NUMBER: _ClassVar[int]
     STORE_FAULT_FIELD_NUMBER: _ClassVar[int]
+    ERASURE_FAULT_FIELD_NUMBER: _ClassVar[int]
     coordinator: str
     epoch: int
     features: int
@@ -463,7 +464,8 @@ class ClusterState(_message.Message):
     last_rebalance: PastRebalance
     broken_links: _containers.RepeatedCompositeFieldContainer[BrokenLink]
     store_fault: str
-    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ..., needs_more_logs: bool = ..., last_rebalance: _Optional[_Union[PastRebalance, _Mapping]] = ..., broken_links: _Optional[_Iterable[_Union[BrokenLink, _Mapping]]] = ..., store_fault: _Optional[str] = ...) -> None: ...
+    erasure_fault: str
+    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ..., needs_more_logs: bool = ..., last_rebalance: _Optional[_Union[PastRebalance, _Mapping]] = ..., broken_links: _Optional[_Iterable[_Union[BrokenLink, _Mapping]]] = ..., store_fault: _Optional[str] = ..., erasure_fault: _Optional[str] = ...) -> None: ...
 
 class PastRebalance(_message.Message):
     __slots__ = ("at_ms", "reason", "changes")

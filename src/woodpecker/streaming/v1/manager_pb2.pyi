@@ -696,6 +696,26 @@ class FinishPartitionRequest(_message.Message):
     origin: _values_pb2.PartitionId
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., unchanged_since: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., origin: _Optional[_Union[_values_pb2.PartitionId, _Mapping]] = ...) -> None: ...
 
+class ScrubLogRequest(_message.Message):
+    __slots__ = ("pchannel", "token", "stage")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    STAGE_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    token: str
+    stage: int
+    def __init__(self, pchannel: _Optional[str] = ..., token: _Optional[str] = ..., stage: _Optional[int] = ...) -> None: ...
+
+class ScrubState(_message.Message):
+    __slots__ = ("obstacle", "is_needed", "moved_bytes")
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    IS_NEEDED_FIELD_NUMBER: _ClassVar[int]
+    MOVED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    obstacle: str
+    is_needed: bool
+    moved_bytes: int
+    def __init__(self, obstacle: _Optional[str] = ..., is_needed: bool = ..., moved_bytes: _Optional[int] = ...) -> None: ...
+
 class GetErasureRequest(_message.Message):
     __slots__ = ("pchannel", "vcids")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]

@@ -15,7 +15,7 @@ from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerErr
 from woodpecker.log.formats.messages import Tell
 from woodpecker.log.rpc.base import Transport
 from woodpecker.log.rules.ids import Kind
-from woodpecker.log.rules.manifest import Ensemble, Manifest, Segment, SegmentLocation
+from woodpecker.log.rules.manifest import Ensemble, Manifest, Member, Segment, SegmentLocation
 from woodpecker.log.segments.base import ReadManifest, Recovered, SegmentRef, Survey
 from woodpecker.log.segments.quorum.base import Nodes
 from woodpecker.log.segments.quorum.copies import Copies
@@ -23,6 +23,7 @@ from woodpecker.log.segments.quorum.links import CONNECT_MS, TELL_MS, Links, Pee
 from woodpecker.log.segments.quorum.reader import Confirmed, QuorumSource
 from woodpecker.log.segments.quorum.recovery import Recovery
 from woodpecker.log.segments.quorum.reports import confirm_stored
+from woodpecker.log.segments.quorum.scrubbing import scrub
 from woodpecker.log.segments.quorum.survey import Census
 from woodpecker.log.segments.quorum.watch import Watch
 from woodpecker.log.segments.quorum.writer import QuorumSegmentWriter
@@ -201,6 +202,10 @@ class QuorumSegments:
         census = Census(self._links)
         await census.take()
         return census.names()
+
+    async def scrub(self, members: Sequence[Member], token: str) -> None:
+        """See ``HasJournals``."""
+        await scrub(self._links, members, token)
 
     async def close(self) -> None:
         """Close the links. Writers and readers that are still open get Closed."""

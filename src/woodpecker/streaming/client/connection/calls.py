@@ -11,7 +11,8 @@ from woodpecker.streaming.client.connection.failures import HANDLED, as_error
 from woodpecker.streaming.client.connection.routing import Route, pause_ms
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP
-from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.erasure import PROMISED_MS
+from woodpecker.streaming.core.refusals import ERASING, NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.requests import Request
 
@@ -128,6 +129,9 @@ class _Question[Reply]:
         self._changes = changes
         self._is_unknown = False
         self._is_out = False
+        self._erasing: Refusal | None = None  # what the coordinator last said of an erasure
+        self._limit: asyncio.Timeout | None = None
+        self._began_ms = env.runtime.monotonic_ms()
 
     async def put(self, address: str, request: Request[Reply]) -> Reply:
         """Ask there. Raises: Refused. Closed: the client is."""
@@ -139,7 +143,16 @@ class _Question[Reply]:
         except Refused as error:
             self._is_out = False
             self._is_unknown = self._is_unknown or error.refusal.kind is ErrorCode.UNKNOWN
+            if error.refusal.reason == ERASING:
+                self._wait_for_erasure(error.refusal)
             raise
+
+    def _wait_for_erasure(self, refusal: Refusal) -> None:
+        """Replace the timeout with the time that an erasure may take, failovers included."""
+        self._is_unknown, self._erasing = True, refusal
+        if self._limit is not None and not self._limit.expired():
+            left_ms = self._began_ms + PROMISED_MS - self._env.runtime.monotonic_ms()
+            self._limit.reschedule(asyncio.get_running_loop().time() + left_ms / 1000)
 
     async def until_answered(
         self, once: Callable[[], Awaitable[Reply]], spent_ms: float = 0
@@ -147,7 +160,7 @@ class _Question[Reply]:
         """Call ``once`` until it gives the reply. Raises: as ``ask_owner``."""
         met: Refusal | None = None
         try:
-            async with asyncio.timeout((self._env.timeout_ms - spent_ms) / 1000):
+            async with asyncio.timeout((self._env.timeout_ms - spent_ms) / 1000) as self._limit:
                 while True:
                     try:
                         return await once()
@@ -159,6 +172,9 @@ class _Question[Reply]:
             raise self._late(met) from None
 
     def _late(self, met: Refusal | None) -> WoodpeckerError:
+        if self._erasing is not None:
+            advice = "The erasure goes on: repeat the call to wait for it"
+            return OutcomeUnknown(f"{self._what}: {self._erasing.message}. {advice}")
         because = (self._env.routing.trouble or "nobody answered") if met is None else met.message
         seconds = self._env.timeout_ms / 1000
         text = f"{self._what}: not done within {seconds:g} s: {because}"

@@ -57,27 +57,27 @@ class HiddenLogs:
     """Finds, creates and deletes hidden logs. Every method can raise the errors of the store."""
 
     def __init__(self, env: Environment) -> None:
-        self._env = env
+        self.env = env
         self._heads = _HeadCache()
 
     async def vcids(self) -> list[int]:
         """Return the vcids in the names of all hidden logs."""
-        found = await self._env.catalog.names(names.LOG_PREFIX, damaged=True)
+        found = await self.env.catalog.names(names.LOG_PREFIX, damaged=True)
         return [vcid for vcid in map(names.vcid_of, found) if vcid is not None]
 
     async def find(self, vcid: int) -> HiddenLog | None:
         """Return a channel's hidden log, if it has one. A user's log may have its name."""
         try:
-            manifest = await self._env.catalog.read(names.hidden_log(vcid))
+            manifest = await self.env.catalog.read(names.hidden_log(vcid))
         except NotFound:
             return None
         if manifest.claim is None:
             return None
-        return HiddenLog(self._env, manifest.name, manifest.log_id, self._heads)
+        return HiddenLog(self.env, manifest.name, manifest.log_id, self._heads)
 
     async def create(self, vcid: int) -> HiddenLog:
         """Return a channel's hidden log, and create it if necessary."""
-        env, name = self._env, names.hidden_log(vcid)
+        env, name = self.env, names.hidden_log(vcid)
         command = CreateLog(
             name=name,
             log_id=env.runtime.token(),
@@ -103,15 +103,15 @@ class HiddenLogs:
     async def users_log(self, name: str) -> SnapshotLog | None:
         """Return a user's log as the place of the snapshots of 0.6.0, if it is in this store."""
         try:
-            manifest = await self._env.catalog.read(name)
+            manifest = await self.env.catalog.read(name)
         except NotFound, InvalidRequest:
             return None
-        return None if manifest.claim else SnapshotLog(self._env, name, manifest.log_id)
+        return None if manifest.claim else SnapshotLog(self.env, name, manifest.log_id)
 
     async def is_here(self, log: str, log_id: str) -> bool:
         """Whether a user's log is in the service's store. Raises: InvalidRequest: it is the service's."""
         try:
-            manifest = await self._env.catalog.read(log, log_id=log_id)
+            manifest = await self.env.catalog.read(log, log_id=log_id)
         except NotFound:
             return False
         if manifest.claim is not None:

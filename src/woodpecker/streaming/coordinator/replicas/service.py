@@ -409,6 +409,11 @@ class Replicas:
         self._unread.add(vcid)
         self._has_work.set()
 
+    def may_keep_deleted(self) -> bool:
+        """Whether ``drop`` may have been postponed for a channel, by this coordinator or another."""
+        channels = self._catalog.channels.values() if self._unread else ()
+        return not self._scanned.is_set() or bool(self._unread - {one.vcid for one in channels})
+
     async def drop(self, vcid: int) -> None:
         """Delete the snapshots of a deleted channel. Raises: the errors of the store."""
         async with self._turns.setdefault(vcid, asyncio.Lock()):

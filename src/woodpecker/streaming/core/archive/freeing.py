@@ -52,6 +52,11 @@ def archive_trim_point(record: CheckpointsRecord, safe: int) -> int:
     return trim_point(record, cursor_lows=(), retention_low=min(base.low, base.copied))
 
 
+def keeps_old_reserve(record: CheckpointsRecord, end: int, trimmed_to: int) -> bool:
+    """Whether only a new checkpoint would drop one from before ``end``, which the trim has passed."""
+    return trimmed_to >= end and any(ref.seq < end for ref in record.reserve)
+
+
 def may_delete(unnamed_at: int, safe: int) -> bool:
     """Whether an object may go that the fold of everything below ``unnamed_at`` omits [C58]."""
     return unnamed_at <= safe

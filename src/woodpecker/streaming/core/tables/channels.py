@@ -51,13 +51,15 @@ class ChannelTable(VcidTable[Vchannel]):
     """
 
     # These are found when they are first needed. As slots they are neither copied nor stored.
-    __slots__ = ("_by_topic", "_sorted")
+    # ``deletions`` counts the calls of ``delete``.
+    __slots__ = ("_by_topic", "_sorted", "deletions")
 
     def __init__(
         self, rows: Mapping[int, Vchannel] | None = None, deleted: Iterable[int] = ()
     ) -> None:
         super().__init__(rows or ())
         self.deleted = set(deleted)
+        self.deletions = 0
         self._sorted: list[int] | None = None
         self._by_topic: dict[str, list[int]] | None = None
 
@@ -96,6 +98,7 @@ class ChannelTable(VcidTable[Vchannel]):
         self._sorted = self._by_topic = None
         self.pop(vcid, None)
         self.deleted.add(vcid)
+        self.deletions += 1
         if level >= BOUNDED_DELETIONS and (surplus := len(self.deleted) - MOST_DELETED) > 0:
             self.deleted.difference_update(nsmallest(surplus, self.deleted))
 

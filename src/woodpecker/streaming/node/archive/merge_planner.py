@@ -20,6 +20,7 @@ from woodpecker.streaming.core.archive.merging import (
 )
 from woodpecker.streaming.core.archive.pacing import Work
 from woodpecker.streaming.core.archive.records import ArchiveObject, Policy, Slice
+from woodpecker.streaming.core.erasure import must_go
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
 
@@ -327,6 +328,9 @@ class MergePlanner:
         fold, settings = self._fold, self._leader.settings
         self._pace.start()
         due, waiting = await self._due_objects() if self._progress else (set(), set())
+        if tick := self._leader.archive.scrub_tick:
+            urgent = {token for token, obj in fold.archive_objects.items() if must_go(obj, tick)}
+            due, waiting = due | urgent, waiting - urgent
         # A log whose joins have just brought it below its bound will soon make more.
         is_joining = bool(due) and (
             joining.excess_slices(fold, settings) > -joining.MOST_PARTS or bool(self._cold_storages)
@@ -396,6 +400,7 @@ class MergePlanner:
         # Nothing records why bytes died under an earlier leader, but here joins are the likely cause.
         if (
             is_joining
+            and not must_go(stored, leader.archive.scrub_tick)
             and stored.dead_tick < leader.archive.leader_tick
             and not leader.disk.room.is_short
             and weight_of(slice_) >= settings.archive_block_bytes

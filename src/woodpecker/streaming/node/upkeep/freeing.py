@@ -6,7 +6,13 @@ from dataclasses import replace
 from woodpecker.log.rules.space import Layout
 from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.codec.records import CHECKPOINTS
-from woodpecker.streaming.core.archive.freeing import Plan, Waiting, is_roll_due, plan
+from woodpecker.streaming.core.archive.freeing import (
+    Plan,
+    Waiting,
+    is_roll_due,
+    keeps_old_reserve,
+    plan,
+)
 from woodpecker.streaming.core.archive.rules import (
     has_archive,
     is_archived,
@@ -46,8 +52,8 @@ class Freeing:
         self._retention = retention
         self._checkpoint = checkpoint
         self._needs = OwnNeeds(leader)
-        self._family = FamilyNeeds(leader)
-        self._dead = DeadObjects(leader, self._family)
+        self.family = FamilyNeeds(leader)
+        self._dead = DeadObjects(leader, self.family)
         self._next_ms = leader.runtime.monotonic_ms() + leader.settings.free_interval_ms
         self._next_sweep_ms = 0.0
         self._stepped_ms = float("-inf")
@@ -56,6 +62,7 @@ class Freeing:
         self._seen_end = 0  # the end of the log, as last seen or written here
         self._done: Waiting | None = None  # what was waiting when nothing more could be freed
         self._in_the_way: tuple[int, float] | None = None  # an open segment, and since when
+        self._urged_end = 0  # the next step waits for nothing, because the log below this must go
 
     def is_due(self) -> bool:
         """Return whether it is time for a step, and whether it could achieve anything."""
@@ -73,6 +80,20 @@ class Freeing:
             return True
         self._next_ms = now_ms + self._leader.settings.free_interval_ms
         return False
+
+    def urge(self, end: int) -> None:
+        """Make a step due that does not wait to close a segment, so that the log below a seq goes."""
+        self._urged_end, self._news_end, self._done = end, max(self._news_end, end), None
+        self._hurry()
+
+    def sweep_soon(self) -> None:
+        """Have the next step list the archive, and ask what the other logs of a split still need."""
+        self._next_sweep_ms = 0.0
+        self._hurry()
+
+    def has_reported(self, seq: int) -> bool:
+        """Whether the other logs of a split can read what this one needed when it ended at a seq."""
+        return self._needs.has_published(seq)
 
     def unneeded(self) -> int:
         """Return the seq below which nobody needs the log."""
@@ -101,6 +122,7 @@ class Freeing:
         leader = self._leader
         self._stepped_ms = leader.runtime.monotonic_ms()
         self._next_ms = self._stepped_ms + leader.settings.free_interval_ms
+        urged_end, self._urged_end = self._urged_end, 0
         if is_hurried := self._is_hurried():
             await leader.disk.make_room_for_records()
         has_slices, _ = marks = self._marks()
@@ -109,7 +131,7 @@ class Freeing:
         if self._is_sweep_due():
             await self._sweep()
         elif self._are_reports_due():
-            await self._family.read()
+            await self.family.read()
             await in_steps(leader.runtime, self._dead.noticing_returned())
         await in_steps(leader.runtime, self._dead.noticing())
         waiting, follows_archive = self._waiting(), has_slices and self._follows_archive()
@@ -124,8 +146,8 @@ class Freeing:
         steps = plan(layout, record, waiting, is_archived=follows_archive)
         if steps.trim_to:
             await self._retention.trim(steps.trim_to, passes_subscriptions=True)
-        self._roll_if_due(layout, steps, is_hurried=is_hurried)
-        if steps.needs_checkpoint:
+        self._roll_if_due(layout, steps, is_hurried=is_hurried, is_urged=bool(urged_end))
+        if steps.needs_checkpoint or keeps_old_reserve(record, urged_end, layout.trim_point):
             await self._advance_checkpoints(record)
         self._done = None if steps.free_to or steps.needs_roll else waiting
 
@@ -142,7 +164,7 @@ class Freeing:
         return is_time and may_have_objects(leader.sequencer.fold)
 
     def _are_reports_due(self) -> bool:
-        return self._family.is_due(keeps_objects=self._dead.has_lent)
+        return self.family.is_due(keeps_objects=self._dead.has_lent)
 
     def _waiting(self) -> Waiting:
         fold = self._leader.sequencer.fold
@@ -153,7 +175,7 @@ class Freeing:
         self._dead.notice()
         self._needs.notice()
         waiting = Waiting(
-            unneeded=self.unneeded(), news_end=self._news_end, trim_limit=self._family.trim_limit
+            unneeded=self.unneeded(), news_end=self._news_end, trim_limit=self.family.trim_limit
         )
         return self._with_unsafe(waiting)
 
@@ -191,12 +213,14 @@ class Freeing:
         self._dead.request_sweep()
         fold = leader.sequencer.fold
         if fold.parent or fold.ceded:
-            layout = await self._family.update_shared_bytes()
+            layout = await self.family.update_shared_bytes()
             await in_steps(leader.runtime, self._dead.noticing_returned())
             await self._needs.check_stored(layout)
         self._next_sweep_ms = leader.runtime.monotonic_ms() + leader.settings.sweep_interval_ms
 
-    def _roll_if_due(self, layout: Layout, steps: Plan, *, is_hurried: bool) -> None:
+    def _roll_if_due(
+        self, layout: Layout, steps: Plan, *, is_hurried: bool, is_urged: bool
+    ) -> None:
         if not steps.needs_roll:
             self._in_the_way = None
             return
@@ -208,7 +232,7 @@ class Freeing:
             steps.waiting_bytes,
             now_ms - self._in_the_way[1],
             roll_bytes=room.step_bytes if is_hurried else settings.free_roll_bytes,
-            patience_ms=settings.free_patience_ms,
+            patience_ms=0 if is_urged else settings.free_patience_ms,
         ):
             self._leader.writer.roll()
 

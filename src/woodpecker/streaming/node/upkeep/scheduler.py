@@ -34,6 +34,7 @@ from woodpecker.streaming.node.upkeep.checkpoints import (
 from woodpecker.streaming.node.upkeep.disk_watch import DiskWatch
 from woodpecker.streaming.node.upkeep.freeing import Freeing
 from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
+from woodpecker.streaming.node.upkeep.scrubbing import Scrubbing
 from woodpecker.streaming.node.write.pressure import loads_of, spacing_bytes
 
 LOOK_MS = 1000.0
@@ -87,8 +88,13 @@ class Upkeep:
         self._scope = Scope(leader.runtime, on_failure=leader.sequencer.end_after_bug)
         self._saving: asyncio.Task[None] | None = None
         self._slowed = SlowedTopics(leader)
-        archiver = self._archiver = Archiver(leader)
+        self._archiver = Archiver(leader)
         self._disk = DiskWatch(leader, self._freeing.unneeded, self._hurry)
+        self.scrubbing = Scrubbing(leader, self._archiver, self._freeing)
+        self._start_tasks()
+
+    def _start_tasks(self) -> None:
+        leader, archiver = self._leader, self._archiver
         self._start(leader.timers.run, "transaction timers")
         self._start(self._run, "upkeep")
         self._start(archiver.keep_checking, "archive checks")
@@ -99,6 +105,7 @@ class Upkeep:
         self._start(archiver.keep_short_lags, "compaction lags")
         self._start(self._tend_subscriptions, "subscriptions")
         self._start(self._freeing.keep_deleting, "deletions")
+        self._start(self.scrubbing.run, "scrubbing")
         self._start(self._disk.run, "disk")
         self._scope.loop(self._watch, f"end of {leader.name}")
         if not leader.counts.is_silent:

@@ -4,6 +4,7 @@ For a log that was never part of a split, nothing here makes a request.
 """
 
 from woodpecker import Log
+from woodpecker.errors import Unavailable
 from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of, log_of, splits_of
 from woodpecker.streaming.core.splits.needs import (
     Needs,
@@ -45,6 +46,11 @@ class OwnNeeds:
             # An ancestor cannot trim at all until then, however much it writes.
             return self._leader.settings.free_roll_bytes
         return max(0, sum(old.objects.values()) - sum(new.objects.values()))
+
+    def has_published(self, seq: int) -> bool:
+        """Whether the stored report is true of the fold at ``seq``, which was the end of the log."""
+        self.notice()
+        return not self._waiting or (self._published is not None and self._published.seq >= seq)
 
     def notice(self) -> None:
         """Remember the present needs if they have changed."""
@@ -117,14 +123,19 @@ class FamilyNeeds:
         """Read the reports again soon. The partitions of a topic expire at about the same time."""
         self._interval_ms = self._leader.settings.free_interval_ms
 
-    async def read(self, *, whole_family: bool = False) -> LayoutRecord:
-        """Read the descendants' reports, and then return the layout [C215]. Raises: Unavailable."""
+    async def read(self, *, whole_family: bool = False, needs_all: bool = False) -> LayoutRecord:
+        """Read the descendants' reports, and then return the layout [C215].
+
+        Raises: Unavailable, with ``needs_all`` also if a report cannot be read now.
+        """
         leader, records = self._leader, self._leader.context.records
-        holders = holders_of(self._layout or await load_layout(records))
+        holders = holders_of((not needs_all and self._layout) or await load_layout(records))
         reports = dict(self._reports)
         for name in (holders.family if whole_family else holders.descendants)(leader.name):
             if name != leader.name and (report := await load_report(await self._log_of(name))):
                 reports[name] = report
+            elif needs_all and name != leader.name:
+                raise Unavailable(f"log {name} has no readable report of its needs")
         layout = await load_layout(records)
         has_changed = (layout, reports) != (self._layout, self._reports)
         if has_changed:
@@ -141,14 +152,14 @@ class FamilyNeeds:
             self._interval_ms = min(2 * self._interval_ms, longest_ms)
         return layout
 
-    async def update_shared_bytes(self) -> LayoutRecord:
+    async def update_shared_bytes(self, *, needs_all: bool = False) -> LayoutRecord:
         """Record which slices of other logs have died [C216], and return the layout.
 
         Raises: Refused, Unavailable.
         """
         leader, fold = self._leader, self._leader.sequencer.fold
         shares = any(obj.others_bytes for obj in fold.archive_objects.values())
-        layout = await self.read(whole_family=shares)
+        layout = await self.read(whole_family=shares, needs_all=needs_all)
         leader.write_records(shared_bytes(fold, layout, leader.name, self._reports))
         return layout
 

@@ -1,0 +1,100 @@
+"""After an erasure, no file of the store or of a journal has the channel's bytes [C1660]."""
+
+import asyncio
+import os
+import subprocess
+import sys
+import time
+from contextlib import AsyncExitStack
+
+import pytest
+from tests.kit.servers.logstore import LogStoreNode
+from tests.processes import clean_env
+from tests.unit.streaming.erasure_kit import Chats, files_below, holding
+
+import woodpecker as wp
+from woodpecker.base.host.filesystems import LOCAL_FILE_SYSTEMS
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.metadata.objects import ObjectMetadata
+from woodpecker.log.metadata.sqlite import SqliteMetadata
+from woodpecker.log.rules import spares
+from woodpecker.log.segments.file import store as file_store
+from woodpecker.log.storage.local import LocalObjectStore
+from woodpecker.log.storage.local_files import TEMP_PREFIX
+from woodpecker.streaming import Standalone
+
+NAMES = [f"chat{number}" for number in range(8)]
+# Closing a file would drop the locks that SQLite holds on it, so another process searches.
+SEARCH = """
+import pathlib, sys
+from tests.unit.streaming.erasure_kit import files_below, holding
+print(*holding(files_below(pathlib.Path(sys.argv[1])), list(map(bytes.fromhex, sys.argv[2:]))))
+"""
+
+
+async def files_with(directory, traces):
+    command = [sys.executable, "-c", SEARCH, str(directory), *(trace.hex() for trace in traces)]
+    found = await asyncio.to_thread(subprocess.check_output, command, env=clean_env(), timeout=120)
+    return found.decode().split()
+
+
+@pytest.mark.parametrize(
+    "mode", ["file", *(pytest.param(mode, marks=pytest.mark.slow) for mode in ("object", "quorum"))]
+)
+async def test_no_file_has_an_erased_channel(mode, tmp_path, monkeypatch):
+    # Every segment file is then reused.
+    monkeypatch.setattr(spares, "LEAST_BYTES", 1)
+    monkeypatch.setattr(spares, "FREE_BYTES", 0)
+    monkeypatch.setattr(file_store, "IN_PLACE_FILE_SYSTEMS", LOCAL_FILE_SYSTEMS)
+    url = (tmp_path / "store").as_uri()
+    async with AsyncExitStack() as stack:
+        store = await stack.enter_async_context(wp.connect(url))
+        await store.create_log("first")
+        for number in range(3 if mode == "quorum" else 0):
+            node = LogStoreNode(f"n{number}", tmp_path, store=url)
+            stack.push_async_callback(node.stop)
+            await node.start()
+        service = await stack.enter_async_context(Standalone(store, mode=mode))
+        chats = Chats(await stack.enter_async_context(service.connect()))
+        await chats.create(*NAMES)
+        await chats.send(count=2)
+        # Short segments overwrite only the beginning of a file that has these.
+        await chats.send("chat0", count=20, size_bytes=50_000)
+        traces = chats.traces_of("chat0")
+        assert await files_with(tmp_path, traces[:1])
+        assert len(await files_with(tmp_path, traces[1:])) >= (2 if mode == "quorum" else 1)
+        await chats.client.delete_channel("chat0", erase=True)
+        assert await files_with(tmp_path, traces) == []
+        await chats.check_whole()
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "directory"])
+async def test_scrubbed_metadata_has_no_old_value_and_keeps_its_versions(kind, tmp_path):
+    runtime, secret = SystemRuntime(), os.urandom(16).hex().encode()
+    objects = LocalObjectStore(tmp_path, runtime)
+    store = ObjectMetadata(objects, runtime)
+    if kind == "sqlite":
+        store = SqliteMetadata(tmp_path / "metadata.sqlite", runtime)
+    first = await store.put("stream/vc/a", secret * 500, expect=None)
+    second = await store.put("stream/vc/a", b"new", expect=first)
+    assert await files_with(tmp_path, [secret])
+    await store.scrub(["stream/vc/"])
+    assert await files_with(tmp_path, [secret]) == []
+    assert (await store.get("stream/vc/a")).version == second
+    assert await store.put("stream/vc/a", b"newer", expect=second) not in (first, second)
+    await store.close()
+    await objects.close()
+
+
+async def test_a_half_written_file_holds_a_scrub_up_until_it_is_old(tmp_path):
+    objects = LocalObjectStore(tmp_path, SystemRuntime())
+    await objects.create("log/archive/kept", b"kept")
+    temp = tmp_path / "log" / "archive" / f"{TEMP_PREFIX}1"
+    temp.write_bytes(b"secret")
+    os.utime(temp, (time.time() - 60,) * 2)
+    with pytest.raises(wp.Unavailable, match="half-written"):
+        await objects.scrub("log/")
+    os.utime(temp, (time.time() - 700,) * 2)
+    await objects.scrub("log/")
+    assert holding(files_below(tmp_path), [b"secret", b"kept"]) == ["log/archive/kept"]
+    await objects.close()
