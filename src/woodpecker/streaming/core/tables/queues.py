@@ -90,7 +90,8 @@ def is_current(row: QueueRow, generation: int) -> bool:
 def progressed(row: QueueRow, record: QueueProgress, *, packs: bool = True) -> QueueRow:
     """Return the row after a record of its own generation."""
     # The offsets below ``first`` are treated as one more finished range, which begins at -1.
-    if not (row.delayed or (packs and record.returned)):
+    adds = packs and record.returned and any(back.due_ms for _, _, back in record.returned)
+    if not (row.delayed or adds):
         return _progressed(row, record, [(-1, row.first), *row.finished])
     timetable, closed = Timetable(row.delayed, count=0), _closed(row)
     named = merged([*record.finished, *record.returned, *record.rejected, *record.dead])
