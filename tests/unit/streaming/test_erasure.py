@@ -19,6 +19,7 @@ from woodpecker.streaming.codec.records import ERASURE
 from woodpecker.streaming.core import erasure
 from woodpecker.streaming.core.records import ErasureRecord
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.requests import DeleteChannel, DescribeCluster
 
 pytestmark = pytest.mark.deep
@@ -161,6 +162,40 @@ def test_concurrent_erasures_share_their_rewrites_and_an_idle_log_then_falls_sil
         keys = set(stores.bucket.objects)
         await asyncio.sleep(1_200)
         assert set(stores.bucket.objects) == keys
+
+    on_stores(Kind.OBJECT, scenario)
+
+
+@pytest.mark.parametrize("step", ["write", "read_many"])
+def test_a_slow_round_or_move_does_not_bring_an_erased_channel_back(step, monkeypatch):
+    usual, has_begun = getattr(ArchiveStore, step), asyncio.Event()
+
+    async def slowly(*args):
+        monkeypatch.setattr(ArchiveStore, step, usual)
+        found = await usual(*args) if step == "read_many" else None
+        has_begun.set()
+        await asyncio.sleep(200)
+        return found or await usual(*args)
+
+    async def scenario(scene, _):
+        await scene.create(*NAMES)
+        await scene.send()
+        if step == "read_many":
+            await asyncio.sleep(200)
+            for name in NAMES[3:]:
+                scene.traces_of(name)
+                await scene.client.delete_channel(name)
+        monkeypatch.setattr(ArchiveStore, step, slowly)
+        await has_begun.wait()
+        traces = scene.stored_traces_of("chat0")
+        # Without neighbours in its objects, the erasure needs no move that would wait anyway.
+        for name in list(scene.sent):
+            scene.traces_of(name)
+            await scene.client.delete_channel(name)
+        await scene.erase("chat0", traces)
+        for _ in range(300):
+            await asyncio.sleep(1)
+            assert holding(scene.contents(), traces) == []
 
     on_stores(Kind.OBJECT, scenario)
 
