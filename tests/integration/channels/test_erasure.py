@@ -21,6 +21,8 @@ from woodpecker.log.rules import spares
 from woodpecker.log.segments.file import store as file_store
 from woodpecker.log.storage.local import LocalObjectStore
 from woodpecker.log.storage.local_files import TEMP_PREFIX
+from woodpecker.log.upkeep.retention import drop_trimmed
+from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming import Standalone
 
 NAMES = [f"chat{number}" for number in range(8)]
@@ -38,6 +40,22 @@ async def files_with(directory, traces):
     return found.decode().split()
 
 
+def roll_before_the_scrub(monkeypatch, env):
+    """Let the next segment take the file of a trimmed one, as it may in a busy log."""
+    usual = LogSpace.scrub
+
+    async def scrub(space, before):
+        await drop_trimmed(env, "stream.p0")
+        first = (await env.catalog.read("stream.p0")).next_segment_id
+        space._committer.roll()
+        async with asyncio.timeout(60):
+            while (await env.catalog.read("stream.p0")).next_segment_id == first:
+                await asyncio.sleep(0.05)
+        await usual(space, before)
+
+    monkeypatch.setattr(LogSpace, "scrub", scrub)
+
+
 @pytest.mark.parametrize(
     "mode", ["file", *(pytest.param(mode, marks=pytest.mark.slow) for mode in ("object", "quorum"))]
 )
@@ -50,6 +68,8 @@ async def test_no_file_has_an_erased_channel(mode, tmp_path, monkeypatch):
     async with AsyncExitStack() as stack:
         store = await stack.enter_async_context(wp.connect(url))
         await store.create_log("first")
+        if mode == "file":
+            roll_before_the_scrub(monkeypatch, store.environment)
         for number in range(3 if mode == "quorum" else 0):
             node = LogStoreNode(f"n{number}", tmp_path, store=url)
             stack.push_async_callback(node.stop)
