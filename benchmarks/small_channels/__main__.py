@@ -100,7 +100,7 @@ async def fill(member, client, first, end, progress):
     # The gauge is a few seconds old.
     await asyncio.sleep(10)
     async with asyncio.timeout(PATIENCE_S):
-        while any(map(float, _BACKLOG.findall(await asyncio.to_thread(member.metrics)))):  # noqa: ASYNC110
+        while any(map(float, _BACKLOG.findall(await asyncio.to_thread(member.metrics)))):
             await asyncio.sleep(5)
     each_ms = 1000 * (member.cpu_s - before_s) / (end - first)
     say(f"create, write and archive: {each_ms:.2f} ms for each channel")

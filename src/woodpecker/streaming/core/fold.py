@@ -10,13 +10,14 @@ the tables are written into term records.
 The tables are in ``core/tables/``, and ``codec/checkpoint.py`` turns a fold into bytes and back.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import field, fields
 from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import batch_meta as kinds
+from woodpecker.streaming.core.agenda import Changes
 from woodpecker.streaming.core.archive.kept import left, written
 from woodpecker.streaming.core.archive.records import ChangeArchives, Extension, SetPolicy
 from woodpecker.streaming.core.batch_meta import (
@@ -103,6 +104,7 @@ __all__ = ["Fold", "Mismatch", "Result", "Session", "Txn", "TxnOutcome", "Vchann
 SHARED_TABLES = ("sessions", "archive_objects")
 
 _GroupRecord = kinds.Commit | kinds.Rebalance | kinds.Forget
+_Removal = kinds.Delete | kinds.Trim | kinds.Cut
 _ConsumerRecord = QueueRecord | SubscriptionRecord | ShareRecord | ChangeHold | SetOwner
 
 
@@ -126,8 +128,10 @@ class Fold:
         writes_from: the seq of the term record from which ``write_ends`` is kept, or -1.
         parent: the pchannel from which this log was split off, or "".
         ceded: what this log has given to its children, oldest first.
+        changes: tells periodic jobs what has changed. It is neither stored nor copied.
     """
 
+    changes: Changes = field(default_factory=Changes, repr=False)
     next_seq: int = 0
     last_tick: int = -1
     limit: int = 0
@@ -184,6 +188,11 @@ class Fold:
     def deleted(self) -> set[int]:
         """The vcids of deleted channels. The lowest may be missing [C11]."""
         return self.vchannels.deleted
+
+    @property
+    def written(self) -> Iterable[int]:
+        """The channels that may have got messages since ``changes`` last reported them."""
+        return self.uncopied if self.features >= ARCHIVE else self.vchannels
 
     def passed(self, vcid: int) -> int:
         """Return the seq below which the log's batches of a channel are archived or dropped [C77]."""
@@ -248,8 +257,11 @@ class Fold:
 
     def _apply_data(self, meta: BatchMeta, body: Data) -> None:
         self.sessions.touch(meta, body, self.limits)
-        total = self.open.add_batch(meta, body, self.sessions) if body.txn >= 0 else None
-        self.sessions.add_result(meta, body, total)
+        if body.txn >= 0:
+            self.changes.note(meta.column.vcid)
+            self.sessions.add_result(meta, body, self.open.add_batch(meta, body, self.sessions))
+        else:
+            self.sessions.add_result(meta, body, None)
 
     def _note_write(self, meta: BatchMeta, body: Body, count: int) -> None:
         if not isinstance(body, txn_records.Marker) or body.is_commit:
@@ -292,6 +304,7 @@ class Fold:
             self.finished[vcid] = meta.seq
         else:
             self._apply_control(meta, body, vcid)
+            self.changes.note_record(vcid, meta.end if isinstance(body, _Removal) else 0)
 
     def _apply_control(self, meta: BatchMeta, body: Body, vcid: int) -> None:
         match body:
@@ -469,15 +482,14 @@ class Fold:
         self.promoted_copies.pop(vcid, None)
         self.open_txns.pop(vcid, None)
         self.aborted_txns.forget(vcid, self.next_seq)
-        self.policies.pop(vcid, None)
+        self.policies.remove(vcid)
         self.queues.drop_channel(vcid)
         self.subscriptions.drop_channel(vcid)
         self.holds.drop_channel(vcid)
         self.owners.drop_channel(vcid)
         self.releases.pop(vcid, None)
         self.uncopied.pop(vcid, None)
-        self.archive_objects.drop_slices(self.archives.of(vcid).slices, tick)
-        self.archives.pop(vcid, None)
+        self.archive_objects.drop_slices(self.archives.remove(vcid).slices, tick)
         if self.offsets.pop(vcid, None) is not None:
             self.kafka_sessions.drop_channel(vcid)
 
@@ -496,6 +508,7 @@ class Fold:
 
         Unlike ``drop_channel``, this aborts no transaction and counts no slice as dead.
         """
+        self.changes.note(*self.vchannels)
         # This table can be large. Afterwards its ``retain`` finds nothing left to do.
         yield from self.kafka_sessions.retaining(keeps)
         for name in _TABLES:
@@ -528,6 +541,7 @@ class Fold:
     def _change_archives(self, record: ChangeArchives, tick: int) -> None:
         """Apply changes that the rules of ``core/archive/rules.py`` have admitted."""
         new = {obj.token: obj for obj in record.objects}
+        self.changes.note(*[change.vcid for change in (*record.extensions, *record.replacements)])
         for extension in record.extensions:
             self.archive_objects.add_slices(extension.slices, new, tick)
             self._extend_archive(extension, tick)
@@ -535,6 +549,8 @@ class Fold:
             self.archive_objects.add_slices(replacement.slices, new, tick)
             self.archive_objects.drop_slices(self.archives.replace(replacement), tick)
             self._drop_below_start(replacement.vcid, tick)
+            if self.policies.of(replacement.vcid).compact:
+                self.changes.removal_end = self.next_seq + 1
 
     def _extend_archive(self, extension: Extension, tick: int) -> None:
         vcid = extension.vcid
@@ -627,4 +643,4 @@ class Fold:
 
 
 _TABLES = tuple(spec.name for spec in fields(Fold) if isinstance(getattr(Fold(), spec.name), Table))
-_VALUES = tuple(spec.name for spec in fields(Fold) if spec.name not in _TABLES)
+_VALUES = tuple(spec.name for spec in fields(Fold) if spec.name not in (*_TABLES, "changes"))

@@ -89,8 +89,11 @@ class Board:
             for name, value in reading.items():
                 weights[name] += value
                 await self._turns.step()
-        self.named = choose(weights, self.named, self._limit)
-        self._readings = readings
+        self.show(readings, choose(weights, self.named, self._limit))
+
+    def show(self, readings: Mapping[PchannelLeader, Reading], named: frozenset[Labels]) -> None:
+        """Like ``publish``, for a caller that has chosen the names."""
+        self.named, self._readings = named, readings
 
     def current(self) -> Sequence[Reading]:
         """Return the readings of the leaders that still serve, so that no log counts twice."""

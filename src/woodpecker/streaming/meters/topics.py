@@ -1,11 +1,10 @@
 """Measures the size and the throughput of topics."""
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.meters.board import OTHERS, Board, Labels, Turns, shown_as
+from woodpecker.streaming.meters.topic_sizes import TopicSizes
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.upkeep.metrics import Traffic
 
@@ -24,6 +23,7 @@ class TopicMeter:
     def __init__(self, limit: int, runtime: Runtime) -> None:
         self.sizes = Board(limit, runtime)
         self.totals: Mapping[Labels, Totals] = {}
+        self._topic_sizes = TopicSizes(self.sizes, limit, runtime)
         self._turns = Turns(runtime)
         self._leaders: Sequence[PchannelLeader] = ()
         self._log_bounds: Sequence[tuple[int, int]] = ()
@@ -31,9 +31,9 @@ class TopicMeter:
     async def measure(self, leaders: Sequence[PchannelLeader]) -> None:
         """Take new readings."""
         bounds = [(leader.earliest, leader.sequencer.fold.next_seq) for leader in leaders]
-        # Sizes change only with the logs, so an idle node need not visit its channels.
+        # Sizes change only with the logs.
         if (leaders, bounds) != (self._leaders, self._log_bounds):
-            await self.sizes.publish({leader: await self._sizes_in(leader) for leader in leaders})
+            await self._topic_sizes.measure(leaders)
         named = self.sizes.named
         others: Labels = (OTHERS,)
         totals = {name: self.totals.get(name, _NOTHING) for name in (*named, others)}
@@ -48,15 +48,6 @@ class TopicMeter:
                 totals[name] = _plus(totals[name], traffic)
                 await self._turns.step()
         self.totals, self._leaders, self._log_bounds = totals, leaders, bounds
-
-    async def _sizes_in(self, leader: PchannelLeader) -> Counter[Labels]:
-        fold, sizes = leader.sequencer.fold, Counter[Labels]()
-        for vcid, channel in dict(fold.vchannels).items():
-            size_bytes = occupied_bytes(fold, vcid, earliest=leader.earliest)
-            topic = await leader.context.catalog.counted_under(vcid, channel.name)
-            sizes[topic,] += size_bytes
-            await self._turns.step()
-        return sizes
 
 
 def _plus(totals: Totals, traffic: Traffic) -> Totals:

@@ -14,6 +14,7 @@ from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.space import Layout
 from woodpecker.log.upkeep.disks import Disks
 from woodpecker.log.upkeep.space import LogSpace
+from woodpecker.streaming.core.agenda import Agenda
 from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.archive.rules import is_archived, needed_from
 from woodpecker.streaming.core.fold import Fold
@@ -132,6 +133,10 @@ class DiskUse:
         self._node = node
         self._log = log
         self._fold = fold
+        self._agenda: Agenda | None = None
+        self._has_passed = False  # whether any channel has been archived or trimmed
+        self._limits: dict[int, int] = {}  # the retention sizes by vcid
+        self._limit_bytes = 0
         self._figures = figures
         self._segment_bytes = self.room.step_bytes
 
@@ -213,17 +218,29 @@ class DiskUse:
     def _keeps_all_messages(self) -> bool:
         """Whether this is a young shared log, of which nothing but its own records is spent."""
         fold = self._fold
-        if not is_archived(fold) or self.layout.closed or fold.deleted or fold.ceded:
-            return False
-        return all(
-            fold.passed(vcid) <= vchannel.seq + 1 for vcid, vchannel in fold.vchannels.items()
-        )
+        has_spent = self._has_passed or self.layout.closed or fold.deleted or fold.ceded
+        return is_archived(fold) and not has_spent
+
+    def _follow_channels(self) -> None:
+        fold = self._fold
+        self._agenda = self._agenda or fold.changes.follow(fold.vchannels)
+        for vcid in self._agenda.due():
+            self._limit_bytes -= self._limits.pop(vcid, 0)
+            if (channel := fold.vchannels.get(vcid)) is None:
+                continue
+            self._has_passed = self._has_passed or fold.passed(vcid) > channel.seq + 1
+            if vcid in fold.policies and (limit_bytes := limits_of(fold, vcid)[1]):
+                self._limits[vcid] = limit_bytes
+                self._limit_bytes += limit_bytes
 
     def count(self, unneeded: int) -> None:
-        """Update ``status``, given the seq below which nobody needs the log. It reads all policies."""
+        """Update ``status``, given the seq below which nobody needs the log."""
         if self.space is None:
-            self.status = None
+            if self._agenda is not None:
+                self._fold.changes.leave(self._agenda)
+            self.status, self._agenda, self._limits, self._limit_bytes = None, None, {}, 0
             return
+        self._follow_channels()
         fold, figures, layout = self._fold, self._figures, self.layout
         spent_bytes = 0 if self._keeps_all_messages() else self.spent_bytes(unneeded)
         needed_bytes = (
@@ -235,7 +252,7 @@ class DiskUse:
             free_bytes=self.space.free_bytes,
             retained_bytes=figures.stored_bytes - figures.dead_bytes + needed_bytes,
             deleting_bytes=figures.dead_bytes + figures.unused_bytes + spent_bytes,
-            limit_bytes=sum(limits_of(fold, vcid)[1] or 0 for vcid in fold.policies),
+            limit_bytes=self._limit_bytes,
         )
         if is_archived(fold):
             # The log's own overhead stays retained, for as long as the messages between it do.

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from msgspec import Struct
 
@@ -26,7 +27,6 @@ from woodpecker.streaming.core.access.quotas import (
     together,
 )
 from woodpecker.streaming.core.access.shares import ADVANCE_MS, Shares, Writer
-from woodpecker.streaming.core.archive.expiry import stored_bytes
 from woodpecker.streaming.core.archive.slowing import slowed
 from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS
 from woodpecker.streaming.core.fold import Fold
@@ -35,11 +35,11 @@ from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import find_topic
 from woodpecker.streaming.node.read_quotas import ReadQuotas
+from woodpecker.streaming.node.stored_sizes import StoredSizes
 
 TELL_MS = 1_000.0
 # After 15 s without a coordinator, a node counts only its own usage.
 STALE_MS = 15_000.0 + RESEND_MS
-CHANNELS_A_TURN = 1_000
 RECOUNT_MS = 30_000.0  # for the stored bytes of an idle log
 LOOKUPS_AT_ONCE = 64
 FETCHER_MS = 30_000.0  # a Kafka client counts as a consumer for this long after its last fetch
@@ -112,6 +112,7 @@ class Quotas:
         self._kept: dict[str, Counter[str]] = {}  # stored bytes by pchannel, then by quota
         # By pchannel, the rules and the bounds of the log at the last count, and its time.
         self._counted: dict[str, tuple[tuple[Rules | None, int, int], float]] = {}
+        self._sizes: dict[str, StoredSizes] = {}  # by pchannel
         self._full_ms: dict[str, float] = {}  # when each storage quota became full
         self._consumers: Counter[tuple[int, str]] = Counter()  # by vcid and name
         self._fetchers: dict[Hashable, dict[str, float]] = {}  # last fetch by client and topic
@@ -371,28 +372,34 @@ class Quotas:
             return
         found: Counter[str] = Counter()
         if rules is not None and any(quota.bytes_kept for quota in rules.quotas.values()):
-            for number, vcid in enumerate(fold.kept.keys() | fold.archives.keys(), 1):
-                channel = fold.vchannels.get(vcid)
-                if channel is None:
-                    continue
-                size_bytes = stored_bytes(
-                    fold, vcid, earliest=earliest, now_us=clock_us, subscribed=subscribed(vcid)
-                )
-                for names, quota in self._quotas_of(rules, vcid, channel.name):
-                    found[names] += size_bytes if quota.bytes_kept else 0
-                if number % CHANNELS_A_TURN == 0:
-                    await self._runtime.sleep_ms(0)
+            sizes = self._sizes.get(pchannel)
+            if sizes is None or sizes.fold is not fold:
+                sizes = self._sizes[pchannel] = StoredSizes(fold, self._runtime)
+            found = await sizes.count(
+                rules, partial(self._storage_quotas_of, rules),
+                earliest=earliest, clock_us=clock_us, subscribed=subscribed,
+            )  # fmt: skip
+        elif sizes := self._sizes.pop(pchannel, None):
+            sizes.close()
         if found - self._kept.get(pchannel, Counter()):
             self._doubt_spares()
         self._kept[pchannel] = found
         if not self._looking:
             self._counted[pchannel] = basis, now_ms
 
+    def _storage_quotas_of(
+        self, rules: Rules, vcid: int, name: str
+    ) -> tuple[tuple[str, ...], bool]:
+        topic = self._topic_of(rules, vcid, name)
+        quotas = quotas_of(rules, name, topic or "")
+        return tuple(names for names, quota in quotas if quota.bytes_kept), topic is not None
+
     def forget(self, pchannel: str) -> None:
         """Drop the stored bytes and slowed topics of a pchannel that this node no longer serves."""
         self.slowed.pop(pchannel, None)
         self._kept.pop(pchannel, None)
         self._counted.pop(pchannel, None)
+        self._sizes.pop(pchannel, None)
         self._known.clear()
 
     # --- consumers ---

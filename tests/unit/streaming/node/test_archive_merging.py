@@ -228,7 +228,7 @@ async def test_what_a_pass_leaves_undone_is_merged_by_later_ones(monkeypatch, li
         for vcid in vcids:
             assert await archived(member, vcid) == messages(0, 8)
         figures = member.leader.archive.figures
-        assert (figures.merging.size_bytes, figures.unsettled_slices) == (0, len(vcids))
+        assert (figures.merging.size_bytes, figures.unsettled_slices) == (0, 0)
 
 
 @on_virtual_time

@@ -51,6 +51,7 @@ class MadeUp:
         self._store(slices)
         end = first + len(sizes)
         self.fold.archives.extend(Extension(vcid, first, end, end, 0, tuple(slices)))
+        self.fold.changes.note(vcid)
         return slices
 
     def _store(self, slices):
@@ -60,6 +61,7 @@ class MadeUp:
 
     def trim(self, offset, vcid=VCID, *, tick=None):
         dropped = self.fold.archives.drop_below(vcid, 0, offset)
+        self.fold.changes.note(vcid)
         self.fold.archive_objects.drop_slices(dropped, tick or self.leader.sequencer.clock_us)
 
     def carry_out(self, job):
@@ -73,6 +75,7 @@ class MadeUp:
         change = Replacement(job.vcid, tuple(one.location for one in job.old), (made,))
         assert self.fold.archives[job.vcid].find(change.old) is not None, "jobs overlap"
         self.fold.archive_objects.drop_slices(self.fold.archives.replace(change), self.tick)
+        self.fold.changes.note(job.vcid)
 
     def damage(self, one, vcid=VCID):
         self.leader.archive.damaged.add(vcid, one.location, "made up")

@@ -189,6 +189,22 @@ class ObjectTable(Table[int, ArchiveObject]):
 class ArchiveTable(VcidTable[Archive]):
     """Holds the archives by vcid. A channel has no row before its first round."""
 
+    # The slices are counted when that is first needed. As a slot this is neither copied nor stored.
+    __slots__ = ("_slices",)
+    _slices: int
+
+    def __setitem__(self, vcid: int, archive: Archive) -> None:
+        if hasattr(self, "_slices"):
+            self._slices += len(archive.slices) - len(self.of(vcid).slices)
+        super().__setitem__(vcid, archive)
+
+    def remove(self, key: int) -> Archive:
+        """Remove a channel's archive, if it has one, and return it."""
+        old = self.pop(key, NO_ARCHIVE)
+        if hasattr(self, "_slices"):
+            self._slices -= len(old.slices)
+        return old
+
     def of(self, vcid: int) -> Archive:
         """Return a channel's archive, which may be empty."""
         return self.get(vcid, NO_ARCHIVE)
@@ -200,7 +216,9 @@ class ArchiveTable(VcidTable[Archive]):
 
     def count_slices(self) -> int:
         """Return the number of slices of all channels."""
-        return sum(len(archive.slices) for archive in self.values())
+        if not hasattr(self, "_slices"):
+            self._slices = sum(len(archive.slices) for archive in self.values())
+        return self._slices
 
     def extend(self, change: Extension) -> None:
         """Append the slices of a round and move the end."""
@@ -255,6 +273,31 @@ class UncopiedTable(VcidTable[int]):
 class PolicyTable(VcidTable[Policy]):
     """Holds by vcid the policies that differ from the default."""
 
+    # This is found when it is first needed. As a slot it is neither copied nor stored.
+    __slots__ = ("_compacted",)
+    _compacted: dict[int, Policy]
+
+    @property
+    def compacted(self) -> Mapping[int, Policy]:
+        """The policies of the compacted channels."""
+        if not hasattr(self, "_compacted"):
+            self._compacted = {vcid: policy for vcid, policy in self.items() if policy.compact}
+        return self._compacted
+
+    def __setitem__(self, vcid: int, policy: Policy) -> None:
+        super().__setitem__(vcid, policy)
+        if hasattr(self, "_compacted"):
+            if policy.compact:
+                self._compacted[vcid] = policy
+            else:
+                self._compacted.pop(vcid, None)
+
+    def remove(self, key: int) -> Policy:
+        """Give a channel the default policy, and return the one that it had."""
+        if hasattr(self, "_compacted"):
+            self._compacted.pop(key, None)
+        return self.pop(key, DEFAULT_POLICY)
+
     def of(self, vcid: int) -> Policy:
         """Return a channel's policy."""
         return self.get(vcid, DEFAULT_POLICY)
@@ -262,7 +305,7 @@ class PolicyTable(VcidTable[Policy]):
     def set(self, vcid: int, policy: Policy) -> None:
         """Change a channel's policy."""
         if policy == DEFAULT_POLICY:
-            self.pop(vcid, None)
+            self.remove(vcid)
         else:
             self[vcid] = policy
 

@@ -116,7 +116,7 @@ class Compactor:
             vcid: at for vcid, at in self._held.items() if vcid in sequencer.fold.policies
         }
         self._pace.start()
-        for number, (vcid, policy) in enumerate(list(sequencer.fold.policies.items()), 1):
+        for number, (vcid, policy) in enumerate(list(sequencer.fold.policies.compacted.items()), 1):
             job = await self._job(vcid, policy)
             if job is not None and not self._leader.archive.damaged.any_of(job.due.to_read):
                 jobs.append(job)

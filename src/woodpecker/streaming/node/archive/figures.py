@@ -13,7 +13,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.damage import DamagedSlices
 from woodpecker.streaming.node.archive.pace import ArchiveBudget, Debt
 
-COUNT_EVERY_MS = 5_000.0  # counting looks at every channel
+COUNT_EVERY_MS = 5_000.0  # counting looks at every channel with uncopied messages
 MOST_DUE = 1_024  # portions; any further ones count as part of the last
 
 

@@ -1,13 +1,15 @@
 """Finds the slices that are due for merging, joining or moving, in short steps."""
 
 import heapq
+import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec import Struct
 
 from woodpecker.log.objects import storages_with_class
 from woodpecker.log.rules.disk_space import PartlyDead
+from woodpecker.streaming.core.agenda import Agenda
 from woodpecker.streaming.core.archive import joining
 from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.archive.merging import (
@@ -67,6 +69,7 @@ class _Progress(Struct):
         passed: the number of slices beyond ``offset`` that are settled, or in the backlog.
         no_merges, no_joins: the channel's slices, if no such work was due among them.
         costly_tick: before it, only a log with too many slices needs a join of this channel.
+        unsettled: its part of ``MergePlanner.unsettled_slices``.
     """
 
     rules: object
@@ -77,6 +80,7 @@ class _Progress(Struct):
     no_merges: tuple[Slice, ...] | None = None
     no_joins: tuple[Slice, ...] | None = None
     costly_tick: int = 0
+    unsettled: int = 0
 
 
 class _Search(Struct):
@@ -122,44 +126,64 @@ class MergePlanner:
         self._compacted = compacted
         self._pace = ArchivePace(leader.runtime, leader.context.archive_budget, Work.MERGING)
         self._progress: dict[int, _Progress] = {}
+        self._agenda = self._fold.changes.follow(self._listed)
+        self._join_agenda = Agenda()
         self._cold_storages: set[int] = set()
         self._seen = 0
         self._excess = 0  # the slices that further joins should remove in this pass
         self._due_ticks: dict[int, int] = {}  # since when each object has been worth rewriting
 
+    @property
+    def _listed(self) -> Iterable[int]:
+        return self._fold.policies.compacted if self._compacted else self._fold.archives
+
+    def owns(self, vcid: int) -> bool:
+        """Return whether a channel has an archive, and belongs to this planner."""
+        fold = self._fold
+        return vcid in fold.archives and fold.policies.of(vcid).compact == self._compacted
+
     def channels(self) -> Iterator[int]:
         """Yield each vcid that belongs to this planner at the moment when it is yielded."""
-        fold = self._fold
-        for vcid in list(fold.policies if self._compacted else fold.archives):
-            if vcid in fold.archives and fold.policies.of(vcid).compact == self._compacted:
-                yield vcid
+        return filter(self.owns, list(self._listed))
 
     async def fresh_jobs(self) -> list[Job]:
         """Return the merges and joins to be made, and add the joins of old slices to the backlog."""
-        fold, merges, progress = self._fold, dict[int, list[Job]](), {}
+        fold, merges = self._fold, dict[int, list[Job]]()
         if fold.archives and not self._compacted:
+            before = self._cold_storages
             self._cold_storages = await storages_with_class(self._leader.log.objects)
+            if self._cold_storages != before:
+                self._agenda.add(*self._listed)
         self._pace.start()
         self._excess = joining.excess_slices(fold, self._leader.settings)
-        for vcid in self.channels():
-            rules = limits_of(fold, vcid), fold.policies.of(vcid)
-            known = self._progress.get(vcid)
-            progress[vcid] = known if known and known.rules == rules else _Progress(rules)
-            if progress[vcid].no_merges is not fold.archives[vcid].slices:
-                merges[vcid] = await self._merges(vcid, progress[vcid])
+        for vcid in self._agenda.due():
+            if (known := self._progress_of(vcid)) is not None:
+                if known.no_merges is not fold.archives[vcid].slices:
+                    merges[vcid] = await self._merges(vcid, known)
+                if known.no_merges is None:
+                    self._agenda.add(vcid)
+                self._join_agenda.add(vcid)
             await self._count(1)
-        self._progress = progress
         jobs = [job for some in merges.values() for job in some]
         self._excess -= sum(len(job.old) - 1 for job in jobs)
         self._excess -= sum(old.slices - 1 for old in self.backlog.values())
-        jobs += await self._joins(merges)
-        self.unsettled_slices = 0
-        for vcid, known in progress.items():
-            archive = fold.archives.of(vcid)
-            later = len(archive.slices) - archive.at_offset(known.offset)
-            self.unsettled_slices += max(later - known.passed, 0)
-            await self._count(1)
-        return jobs
+        return jobs + await self._joins(merges)
+
+    def _progress_of(self, vcid: int) -> _Progress | None:
+        """Return what is known about a channel, or None if this planner has no work there."""
+        fold, known = self._fold, self._progress.get(vcid)
+        # Most small channels have one slice, which only a storage class can change.
+        if self.owns(vcid) and (len(fold.archives[vcid].slices) > 1 or self._cold_storages):
+            rules = limits_of(fold, vcid), fold.policies.of(vcid)
+            if known is None or known.rules != rules:
+                self._forget(vcid)
+                known = self._progress[vcid] = _Progress(rules)
+            return known
+        if known is not None:
+            self._forget(vcid)
+            # This takes the channel off that agenda.
+            self._join_agenda.add(vcid)
+        return None
 
     async def _merges(self, vcid: int, known: _Progress) -> list[Job]:
         """Plan a channel's merges. Each slice that is kept is looked at only once."""
@@ -198,27 +222,46 @@ class MergePlanner:
 
         In the order of time, the slices that share an object leave it at about the same time.
         """
-        jobs, searches = [], list[tuple[int, int, _Search]]()
-        for vcid, known in list(self._progress.items()):
-            if search := self._search(vcid, known, merges.get(vcid, ())):
+        jobs, searches, visited = [], list[tuple[int, int, _Search]](), []
+        now_us = math.inf if self._excess > 0 else self._leader.sequencer.age_clock_us
+        for vcid in self._join_agenda.due(now_us):
+            visited.append(vcid)
+            known = self._progress.get(vcid)
+            if known and (search := self._search(vcid, known, merges.get(vcid, ()))):
                 heapq.heappush(searches, (search.slices[search.at].first_tick, vcid, search))
             await self._count(1)
         while searches:
             _, vcid, search = heapq.heappop(searches)
-            if not self._may_need_join(vcid, search.known, search.slices[search.at]):
+            tick = self._joins_from(vcid, search.known, search.slices[search.at])
+            if self._leader.sequencer.age_clock_us < tick:
+                self._join_agenda.add_at(vcid, tick)
                 continue
             run = next(search.runs)
             search.at += len(run.slices)
             if job := self._job_for(search, run):
                 jobs.append(job)
+                # The job may fail, which changes nothing in the fold.
+                self._join_agenda.add(vcid)
             if search.at < len(search.slices):
                 heapq.heappush(searches, (search.slices[search.at].first_tick, vcid, search))
             else:
                 search.known.passed = search.passed
                 if search.is_idle and not self._leader.archive.damaged.has_any(vcid):
                     search.known.no_joins = search.slices
+                else:
+                    self._join_agenda.add(vcid)
             await self._count(len(run.slices))
+        for vcid in visited:
+            self._count_unsettled(vcid)
+            await self._count(1)
         return jobs
+
+    def _count_unsettled(self, vcid: int) -> None:
+        if (known := self._progress.get(vcid)) is not None:
+            archive, before = self._fold.archives.of(vcid), known.unsettled
+            later = len(archive.slices) - archive.at_offset(known.offset)
+            known.unsettled = max(later - known.passed, 0)
+            self.unsettled_slices += known.unsettled - before
 
     def _search(self, vcid: int, known: _Progress, merges: Sequence[Job]) -> _Search | None:
         fold, archive = self._fold, self._fold.archives.of(vcid)
@@ -233,12 +276,12 @@ class MergePlanner:
         runs = self._runs(vcid, known.offset)
         return _Search(vcid, known, archive.slices, at, runs, merges, fold.policies.of(vcid))
 
-    def _may_need_join(self, vcid: int, known: _Progress, first: Slice) -> bool:
-        """Return False if no join from this slice on is needed, without planning any."""
+    def _joins_from(self, vcid: int, known: _Progress, first: Slice) -> int:
+        """Return a tick before which no join from this slice on is needed, without planning any."""
         if self._excess > 0 or joining.awaits_class(self._fold, vcid, self._cold_storages):
-            return True
+            return 0
         earliest = first.first_tick + joining.cheap_for_us(self._leader.settings)
-        return self._leader.sequencer.age_clock_us >= max(earliest, known.costly_tick)
+        return max(earliest, known.costly_tick)
 
     def _needed_from(self, vcid: int, old: Sequence[Slice]) -> int:
         """Return the tick from which a log that has few slices needs this join."""
@@ -299,7 +342,12 @@ class MergePlanner:
 
     def look_again(self, vcid: int) -> None:
         """Forget which slices of a channel are settled."""
-        self._progress.pop(vcid, None)
+        self._forget(vcid)
+        self._agenda.add(vcid)
+
+    def _forget(self, vcid: int) -> None:
+        if (known := self._progress.pop(vcid, None)) is not None:
+            self.unsettled_slices -= known.unsettled
 
     def _merge_runs(self, vcid: int, offset: int) -> Iterator[Run]:
         return joining.merges_of(
@@ -327,7 +375,8 @@ class MergePlanner:
         """Return a job for each slice in an object that is worth rewriting."""
         fold, settings = self._fold, self._leader.settings
         self._pace.start()
-        due, waiting = await self._due_objects() if self._progress else (set(), set())
+        has_channels = any(map(self.owns, self._listed))
+        due, waiting = await self._due_objects() if has_channels else (set(), set())
         if tick := self._leader.archive.scrub_tick:
             urgent = {token for token, obj in fold.archive_objects.items() if must_go(obj, tick)}
             due, waiting = due | urgent, waiting - urgent

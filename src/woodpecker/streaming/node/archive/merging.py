@@ -83,8 +83,7 @@ class Merger:
         is_inherited, self._is_first_pass = self._is_first_pass, False
         until_ms = leader.runtime.monotonic_ms() + leader.settings.archive_interval_ms
         refusal: NotWritten | None = None
-        self._purges.forget_deleted()
-        for number, vcid in enumerate(self._planner.channels(), 1):
+        for number, vcid in enumerate(self._purges.channels(self._planner.owns), 1):
             start = self._purges.look(vcid, is_inherited=is_inherited)
             if start is not None and leader.runtime.monotonic_ms() < until_ms:
                 slice_, policy = fold.archives[vcid].slices[0], fold.policies.of(vcid)

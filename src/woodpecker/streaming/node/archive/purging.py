@@ -1,6 +1,6 @@
 """Rewrites a channel's first slice without its removed messages, by ``core/archive/purging.py``."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from msgspec import Struct, structs
@@ -43,14 +43,22 @@ class Purges:
     def __init__(self, leader: PchannelLeader) -> None:
         self._leader = leader
         self._trimmed: dict[int, _Trimmed] = {}
+        self._agenda = leader.sequencer.fold.changes.follow(leader.sequencer.fold.starts)
 
-    def forget_deleted(self) -> None:
-        """Drop what is known about channels that the log no longer has."""
-        for vcid in self._trimmed.keys() - self._leader.sequencer.fold.archives.keys():
-            del self._trimmed[vcid]
+    def channels(self, is_own: Callable[[int], bool]) -> Iterator[int]:
+        """Yield the channels that have changed, or still wait for a purge."""
+        offsets = self._leader.sequencer.fold.offsets
+        for vcid in self._agenda.due():
+            if is_own(vcid):
+                yield vcid
+            else:
+                self._trimmed.pop(vcid, None)
+            known = self._trimmed.get(vcid)
+            if known and vcid in offsets and known.done != offsets[vcid].start:
+                self._agenda.add(vcid)
 
     def look(self, vcid: int, *, is_inherited: bool) -> int | None:
-        """Return the offset below which a channel is due for a purge. Call this in every pass."""
+        """Return the offset below which a channel is due for a purge. Call this in each visit."""
         leader, fold = self._leader, self._leader.sequencer.fold
         if (slice_ := purging.trimmed_slice(fold, vcid)) is None:
             self._trimmed.pop(vcid, None)

@@ -26,6 +26,9 @@ class Starts:
     def __init__(self, leader: PchannelLeader) -> None:
         self._leader = leader
         self.spared: set[int] = set()
+        fold = leader.sequencer.fold
+        self._expiring = fold.changes.follow(fold.archives)
+        self._inexact = fold.changes.follow(fold.archives)
 
     def unchecked(self, vcid: int) -> Expiry:
         """Return what has expired in a channel. Only ``checked`` permits removing it."""
@@ -52,13 +55,21 @@ class Starts:
 
         Raises: Refused, WoodpeckerError.
         """
-        fold = self._leader.sequencer.fold
-        for number, vcid in enumerate(list(fold.archives), 1):
+        sequencer, fold = self._leader.sequencer, self._leader.sequencer.fold
+        # New messages can make a channel exceed its size.
+        self._expiring.add(*filter(fold.policies.__contains__, fold.written))
+        for number, vcid in enumerate(self._expiring.due(sequencer.age_clock_us), 1):
             if number % CHANNELS_A_TURN == 0:
                 await self._leader.runtime.sleep_ms(0)
             limits = limits_of(fold, vcid)
-            if limits == (None, None) or cut_of(fold, vcid, expiry := self.unchecked(vcid)) is None:
+            if limits == (None, None) or not (slices := fold.archives.of(vcid).slices):
                 continue
+            if cut_of(fold, vcid, expiry := self.unchecked(vcid)) is None:
+                if (age_s := limits[0]) is not None:
+                    self._expiring.add_at(vcid, slices[0].last_tick + age_s * 1_000_000)
+                continue
+            # Nothing reports the end of a hold.
+            self._expiring.add(vcid)
             cut = cut_of(fold, vcid, await self.checked(vcid, expiry))
             if cut is not None and limits_of(fold, vcid) == limits:
                 self._leader.starts.move(vcid, cut)
@@ -66,11 +77,12 @@ class Starts:
     async def record_exact_starts(self) -> None:
         """Record the starts that so far only a read can find [C563]. Raises: as above."""
         leader, fold = self._leader, self._leader.sequencer.fold
-        for number, vcid in enumerate(list(fold.archives), 1):
+        for number, vcid in enumerate(self._inexact.due(), 1):
             if number % CHANNELS_A_TURN == 0:
                 await leader.runtime.sleep_ms(0)
             if not has_inexact_start(fold, vcid):
                 continue
+            self._inexact.add(vcid)
             if leader.archive.damaged.has(first := fold.archives[vcid].slices[0]):
                 continue
             try:

@@ -7,7 +7,7 @@ from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.node.archive.figures import COUNT_EVERY_MS
 from woodpecker.streaming.node.leader import PchannelLeader
 
-# A log that nobody writes to looks less often, and so does one with very many channels.
+# A log that nobody writes to looks less often, and so does one with very many active channels.
 IDLE_LOOK_MS = 1_000.0
 CHANNELS_A_MS = 2
 
@@ -49,7 +49,7 @@ class DiskWatch:
                 if seen_seq == leader.sequencer.fold.next_seq:
                     look_ms = max(look_ms, IDLE_LOOK_MS)
                 seen_seq = leader.sequencer.fold.next_seq
-                channels = len(leader.sequencer.fold.vchannels)
+                channels = len(leader.sequencer.fold.uncopied)
                 await leader.runtime.sleep_ms(max(look_ms, channels / CHANNELS_A_MS))
 
     async def _look(self) -> None:

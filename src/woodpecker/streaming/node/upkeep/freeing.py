@@ -40,6 +40,7 @@ class Freeing:
     Args:
         checkpoint: saves a checkpoint. It must never run concurrently with ``step``, or it might
             drop the checkpoint on which a trim relies [C59].
+        may_checkpoint: returns False while a checkpoint would cost more than a trim is worth.
     """
 
     def __init__(
@@ -47,10 +48,13 @@ class Freeing:
         leader: PchannelLeader,
         retention: Retention,
         checkpoint: Callable[[], Awaitable[object]],
+        may_checkpoint: Callable[[], bool],
     ) -> None:
         self._leader = leader
         self._retention = retention
         self._checkpoint = checkpoint
+        self._may_checkpoint = may_checkpoint
+        self._checkpointing_for = 0  # the trim whose first checkpoint has been written
         self._needs = OwnNeeds(leader)
         self.family = FamilyNeeds(leader)
         self._dead = DeadObjects(leader, self.family)
@@ -147,7 +151,9 @@ class Freeing:
         if steps.trim_to:
             await self._retention.trim(steps.trim_to, passes_subscriptions=True)
         self._roll_if_due(layout, steps, is_hurried=is_hurried, is_urged=bool(urged_end))
-        if steps.needs_checkpoint or keeps_old_reserve(record, urged_end, layout.trim_point):
+        if keeps_old_reserve(record, urged_end, layout.trim_point) or (
+            steps.needs_checkpoint and (urged_end or self._is_worth_checkpoints(steps.free_to))
+        ):
             await self._advance_checkpoints(record)
         self._done = None if steps.free_to or steps.needs_roll else waiting
 
@@ -235,6 +241,14 @@ class Freeing:
             patience_ms=0 if is_urged else settings.free_patience_ms,
         ):
             self._leader.writer.roll()
+
+    def _is_worth_checkpoints(self, free_to: int) -> bool:
+        """A trim needs two checkpoints, and the second does not wait again."""
+        if self._leader.earliest >= self._checkpointing_for:
+            if not self._may_checkpoint():
+                return False
+            self._checkpointing_for = free_to
+        return True
 
     async def _advance_checkpoints(self, record: CheckpointsRecord) -> None:
         """Save a checkpoint, after an empty record if the newest one is at the end of the log."""

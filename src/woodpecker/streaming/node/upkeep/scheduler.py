@@ -14,6 +14,7 @@ from woodpecker.log.rules.store_errors import kind_of
 from woodpecker.log.write.writer import pacer_of
 from woodpecker.observability.names import Counter
 from woodpecker.streaming.core.access.grants import possible_topic
+from woodpecker.streaming.core.archive.checkpoint_pace import is_affordable
 from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
@@ -67,6 +68,8 @@ class Upkeep:
         self._idle_seq = 0 if replayed else leader.sequencer.fold.next_seq
         self._saved_seq = 0  # the seq of the newest checkpoint that this leader wrote
         self._saved_bytes = 0
+        self._first_seq = leader.sequencer.fold.next_seq
+        self._unsaved_from = self._first_seq - replayed, leader.runtime.monotonic_ms()
         self._saved_channels = len(leader.sequencer.fold.vchannels)
         # The size of the newest checkpoint. It is estimated until this leader has written one.
         self._checkpoint_bytes = SLICE_ROW_BYTES * leader.sequencer.fold.archives.count_slices()
@@ -74,9 +77,8 @@ class Upkeep:
         self._leftover_seq: int | None = leader.sequencer.fold.next_seq - 1
         self._changed_ms: float | None = None  # when unsaved changes were first noticed
         self._retention = Retention(leader)
-        self._freeing = Freeing(leader, self._retention, self._save_checkpoint)
-        self.bytes_s = 0
-        self.uncheckpointed_bytes = 0
+        self._freeing = Freeing(leader, self._retention, self._save_checkpoint, self._may_free)
+        self.bytes_s = self.uncheckpointed_bytes = 0
         self.holders: tuple[RetentionHolder, ...] = ()
         self.passed_replicas: set[int] = set()
         leader.starts.watchers.append(self._look_for_passed_replica)
@@ -150,6 +152,7 @@ class Upkeep:
         record, _ = await both(writing, leader.index.drop_trimmed(leader.earliest))
         self._saved_seq, self._saved_bytes = fold.next_seq, written
         self._saved_channels = len(fold.vchannels)
+        self._unsaved_from = fold.next_seq, leader.runtime.monotonic_ms()
         self._checkpoint_bytes = record.checkpoints[0].size
         leader.counts.add(Counter.STREAM_CHECKPOINTS)
         return record
@@ -292,11 +295,30 @@ class Upkeep:
         if self._changed_ms is None:
             self._changed_ms = leader.runtime.monotonic_ms()
         paced_bytes = spacing_bytes(self._checkpoint_bytes)
+        is_old = leader.runtime.monotonic_ms() - self._changed_ms >= settings.checkpoint_age_ms
         return (
             self.uncheckpointed_bytes >= max(settings.checkpoint_bytes, paced_bytes)
-            or leader.runtime.monotonic_ms() - self._changed_ms >= settings.checkpoint_age_ms
+            or (is_old and self._is_affordable())
             or self._has_many_unsaved_channels()
         )
+
+    def _is_affordable(self) -> bool:
+        leader, fold = self._leader, self._leader.sequencer.fold
+        seq, saved_ms = self._unsaved_from
+        return is_affordable(
+            len(fold.vchannels),
+            entries=fold.next_seq - seq,
+            size_bytes=self.uncheckpointed_bytes,
+            age_ms=leader.runtime.monotonic_ms() - saved_ms,
+            settings=leader.settings,
+        )
+
+    def _may_free(self) -> bool:
+        """Return whether a trim is worth its checkpoints. Removed messages never wait for that."""
+        leader = self._leader
+        # Nothing says what earlier leaders have removed.
+        removal_end = max(leader.sequencer.fold.changes.removal_end, self._first_seq)
+        return removal_end > leader.earliest or leader.disk.room.is_short or self._is_affordable()
 
     def _has_many_unsaved_channels(self) -> bool:
         leader, saved = self._leader, self._saved_channels
