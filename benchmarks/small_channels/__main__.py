@@ -3,7 +3,7 @@
 It fills a store, with a producer for each channel, and waits until all is archived. It then kills
 the member, and measures the restart, the memory, and the CPU time without load and with one writer.
 With `--dir`, the store is kept: the next run only adds the channels that are still missing.
-Times are the member's CPU time, except those of `status` and the metrics, which also have the wait.
+Times are the member's CPU time, unless they are called a wait.
 """
 
 import argparse
@@ -17,6 +17,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benchmarks.memory.limit import Limit
+from benchmarks.small_channels.made_up import REAL, make_up
 
 import woodpecker as wp
 from woodpecker.base.host.children import WOODPECKER
@@ -80,20 +81,23 @@ async def running(member):
         await member.kill()
 
 
-async def fill(member, client, first, end, progress):
-    async def converse(numbers):
-        for number in numbers:
-            channel = await client.create_channel(name_of(number), exist_ok=True)
-            # An interrupted run may have written to the channels of its last step.
-            if first and number < first + STEP and await read(channel):
-                continue
+async def converse(client, numbers, *, may_exist=False):
+    for number in numbers:
+        channel = await client.create_channel(name_of(number), exist_ok=True)
+        if not (may_exist and await read(channel)):
             async with channel.producer() as producer:
                 await producer.send_many(messages_of(number))
 
-    before_s = member.cpu_s
+
+async def fill(member, client, first, end, progress):
+    # An interrupted run may have written to the channels of its last step.
+    before_s, may_exist = member.cpu_s, progress.exists()
+    progress.write_text(str(first))
     for begin in range(first, end, STEP):
         numbers = iter(range(begin, done := min(begin + STEP, end)))
-        await asyncio.gather(*(converse(numbers) for _ in range(AT_ONCE)))
+        writers = (converse(client, numbers, may_exist=may_exist) for _ in range(AT_ONCE))
+        await asyncio.gather(*writers)
+        may_exist = False
         progress.write_text(str(done))
         if done % (10 * STEP) == 0:
             say(f"  {done:,} channels, {member.cpu_s:.0f} s, {rss_mb(member.pid):.0f} MB")
@@ -151,16 +155,24 @@ async def measure(options, folder, limit):
         await chat(client, 2)
         empty_mb = rss_mb(empty.pid)
     member, filled = Member(folder, limit), int(progress.read_text()) if progress.exists() else 0
-    if filled < count:
+    if options.made_up and not filled:
+        await make_up(member.store, count, name_of, converse)
+        async with running(member) as client:
+            await chat(client, 1)
+        progress.write_text(str(count))
+    elif filled < count:
         async with running(member) as client:
             await fill(member, client, filled, count, progress)
     count = max(count, filled)
     if not options.seconds:
         return
+    begun = time.monotonic()
     async with running(member) as client:
         # These channels are spread over all logs.
-        await check(client, range(0, count, count // 20 + 1))
-        say(f"first reads after a kill: {member.cpu_s:.1f} s")
+        await check(client, range(REAL) if options.made_up else range(0, count, count // REAL + 1))
+        say(
+            f"first reads after a kill: {member.cpu_s:.1f} s, and a wait of {time.monotonic() - begun:.1f} s"
+        )
         await asyncio.sleep(options.settle)
         idle = await share_of_core(member, asyncio.sleep(options.seconds))
         each_kb = (rss_mb(member.pid) - empty_mb) * (1 << 20) / count / 1000
@@ -190,6 +202,7 @@ def main():
     )
     parser.add_argument("--channels", type=int, default=20_000)
     parser.add_argument("--dir", type=Path, help="keeps the store, 25 kB for each channel")
+    parser.add_argument("--made-up", action="store_true", help="copy rows instead of filling")
     parser.add_argument("--settle", type=int, default=70, help="seconds before the idle time")
     parser.add_argument("--seconds", type=int, default=120, help="of each load; 0 only fills")
     options = parser.parse_args()

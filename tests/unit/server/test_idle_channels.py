@@ -12,12 +12,13 @@ from tests.unit.server.test_named_metrics import SIZE, a_cluster
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.archive import checkpoint_pace
+from woodpecker.streaming.core.splits.slots import SLOTS
 from woodpecker.streaming.meters.board import OTHERS
 from woodpecker.testing.virtual import on_virtual_time
 
 pytestmark = pytest.mark.deep
 
-FEW, MANY = 60, 360
+FEW, MANY = SLOTS, SLOTS + 200  # a plan for balancing visits each slot that is in use
 # Slower heartbeats save time in these long waits.
 SETTINGS = {"pchannels": 1, "metrics_limit": 5, "beat_ms": 10_000, "session_ttl_ms": 30_000}
 KINDS = ({}, {"retention_age_s": 86_400}, {"retention_bytes": 1 << 20})
@@ -76,7 +77,7 @@ async def work_beside_one_conversation(count):
     async with conversations(count) as (cluster, _):
         channel = await cluster.client.open_channel("c1")
         with lines_by_function() as counts:
-            for _ in range(6):
+            for _ in range(5):
                 await send(channel)
                 await asyncio.sleep(60)
                 cluster.page("a"), cluster.page("b")
@@ -91,7 +92,7 @@ async def test_no_periodic_work_visits_the_idle_channels():
     grown = {
         f"{Path(code.co_filename).name} {code.co_qualname}": (few[code], lines)
         for code, lines in many.items()
-        if lines - 1.1 * few[code] >= MANY - FEW
+        if lines - 1.05 * few[code] >= MANY - FEW
     }
     assert grown == {}
 

@@ -20,11 +20,12 @@ from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.core.cluster import rebalancing, spreading
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.load_reports import HotPartition, PastRebalance
-from woodpecker.streaming.core.cluster.rebalancing import LogLoad
+from woodpecker.streaming.core.cluster.rebalancing import LogLoad, Vcids
 from woodpecker.streaming.core.cluster.traffic import load_of
 from woodpecker.streaming.core.records import Life, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
+from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.requests.splits import (
     Portion,
@@ -85,6 +86,8 @@ class Rebalancer:
         self._assigner = assigner
         self._pchannels = pchannels
         self._catalog = catalog
+        self._vcids: tuple[Holders, Mapping[str, Vcids]] | None = None
+        catalog.watchers.append(self._forget_vcids)
         self._asked: RebalancePlan | None = None  # the running plan, if it is an operator's
         self._scope = Scope(self._runtime)
         self._task: asyncio.Task[None] | None = None
@@ -220,16 +223,29 @@ class Rebalancer:
                 return f"log {name} is being split or has no leader"
         return ""
 
-    def _logs(self) -> dict[str, LogLoad]:
+    def _forget_vcids(self, _: object) -> None:
+        self._vcids = None
+
+    def _vcids_by_log(self) -> Mapping[str, Vcids]:
+        """Visit the channels only if any has changed, because an uneven load is planned for often."""
         holders = self._pchannels.holders
+        if self._vcids is not None and self._vcids[0] is holders:
+            return self._vcids[1]
         vcids: dict[str, list[int]] = defaultdict(list)
         for channel in self._catalog.channels.values():
             if channel.state is Life.ACTIVE:
                 vcids[holders.of(channel.pchannel, channel.vcid)].append(channel.vcid)
+        found = {name: Vcids(some) for name, some in vcids.items()}
+        # Loading the catalog calls no watcher.
+        self._vcids = (holders, found) if self._catalog.is_loaded else None
+        return found
+
+    def _logs(self) -> dict[str, LogLoad]:
+        vcids = self._vcids_by_log()
         return {
             name: LogLoad(
                 node=record.owner.node,
-                vcids=vcids[name],
+                vcids=vcids.get(name, ()),
                 rates=self._balancer.rates(record),
                 is_own=record.is_own,
                 mode=record.mode,

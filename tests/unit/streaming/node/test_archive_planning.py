@@ -179,6 +179,7 @@ async def test_slices_that_a_compaction_has_shrunk_are_merged_after_all():
         assert await log.fresh() == []
         shrunk = [structs.replace(one, size_bytes=SMALL, content_bytes=0) for one in log.slices()]
         log.fold.archives[VCID] = structs.replace(log.fold.archives[VCID], slices=tuple(shrunk))
+        log.fold.changes.note(VCID)
         assert await log.fresh() == [(VCID, 0, 8)]
 
 
@@ -189,6 +190,7 @@ async def test_settled_slices_are_looked_at_again_when_their_limits_change():
         log.add([SMALL] * 8)
         assert await log.fresh() == []
         log.fold.policies.set(VCID, Policy())
+        log.fold.changes.note(VCID)
         assert await log.fresh() == [(VCID, 0, 8)]
 
 

@@ -11,6 +11,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field, replace
+from functools import cached_property
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.balance import NO_ZONES, SMALL
@@ -30,6 +31,15 @@ IDLE_PART = 0.25
 MOST_HOT = 3  # partitions that are named
 
 
+class Vcids(tuple[int, ...]):  # noqa: SLOT001  it remembers its counts
+    """The partitions of a log."""
+
+    @cached_property
+    def by_slot(self) -> Mapping[int, int]:
+        """The number of partitions in each slot, in the order of their lowest vcids."""
+        return Counter(map(slot_of, sorted(self)))
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogLoad:
     """A log's leader, partitions and traffic by slot. ``is_own`` marks a dedicated log."""
@@ -42,7 +52,8 @@ class LogLoad:
 
     def slots(self) -> dict[int, tuple[int, float, float]]:
         """Return the partitions, bytes and requests' time of each slot, by its lowest vcid."""
-        counts = Counter(map(slot_of, sorted(self.vcids)))
+        vcids = self.vcids if isinstance(self.vcids, Vcids) else Vcids(self.vcids)
+        counts = dict(vcids.by_slot)
         if self.coordination_us:
             counts[COORDINATION] = 0
         rows = ((slot, n, self.rates.get(slot, IDLE)) for slot, n in counts.items())
