@@ -80,7 +80,8 @@ async def _serve[Facts](
     async def start() -> None:
         say_ready(await server.start())
         supervisor.ready()
-        gc.collect()
+        # The tables of many channels are old by now, and visiting them again would take seconds.
+        gc.collect(1)
         gc.freeze()  # what is loaded now stays: collections need not look at it again
         gc.set_threshold(*GC_THRESHOLDS)
 

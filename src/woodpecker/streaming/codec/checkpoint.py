@@ -13,6 +13,7 @@ in steps of a few milliseconds, and the event loop can do other things in betwee
 """
 
 from collections.abc import Callable, Generator, Sequence
+from itertools import batched
 from typing import Any
 
 import msgspec
@@ -20,7 +21,7 @@ from xxhash import xxh3_128
 
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
-from woodpecker.streaming.codec.rows import from_wire, to_wire
+from woodpecker.streaming.codec.rows import SLICES_AT, from_wire, to_wire
 from woodpecker.streaming.core.archive.kept import Marks
 from woodpecker.streaming.core.archive.records import ArchiveObject, Policy, Slice
 from woodpecker.streaming.core.batch_meta import TableLimits
@@ -45,7 +46,6 @@ FORMAT = 9
 ROWS_A_STEP = 200
 LARGE_ROW_BYTES = 512 << 10  # the slices of a larger archive are decoded in several steps
 _SLICES_A_ROW = SLICES_A_STEP // ROWS_A_STEP
-_SLICES_AT = Archive.__struct_fields__.index("slices")
 _DIGEST_AT = 5
 _BODY_AT = 21
 
@@ -141,6 +141,8 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "finished": msgspec.msgpack.Decoder(tuple[int, int]).decode,
     "group_owners": msgspec.msgpack.Decoder(tuple[str, str]).decode,
 }
+# Most channels have a row in these tables, which consists only of numbers.
+_PLAIN_TABLES = frozenset(("kept", "uncopied", "write_ends", "starts", "finished"))
 _FIELDS = _Fold.__struct_fields__
 # The fields that each format stores.
 _NAMES = {
@@ -200,9 +202,9 @@ def encoding(fold: Fold) -> Generator[None, None, bytes]:
             add(_encode(to_wire(value)))
             continue
         add(_array_head(len(value)))
-        for number, row in enumerate(value.items(), 1):
-            add(_encode(to_wire(row)))
-            if number % ROWS_A_STEP == 0:
+        for some in batched(value.items(), ROWS_A_STEP, strict=False):
+            add(_elements(some if name in _PLAIN_TABLES else rows.rows_to_wire(some)))
+            if len(some) == ROWS_A_STEP:
                 yield
     parts[0] = MAGIC + bytes((version,)) + digest.digest()
     return b"".join(parts)
@@ -226,11 +228,16 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
         fold.restore(msgspec.structs.asdict(wire))
         for name, decode_row in _TABLES.items():
             table = getattr(fold, name)
-            for number, raw in enumerate(getattr(wire, name), 1):
-                key, row = decode_row(raw)
-                table[key] = from_wire(row)
-                if number % ROWS_A_STEP == 0:
+            for some in batched(getattr(wire, name), ROWS_A_STEP, strict=False):
+                if name in _PLAIN_TABLES:
+                    table.update(map(decode_row, some))
+                else:
+                    for key, row in map(decode_row, some):
+                        table[key] = from_wire(row)
+                if len(some) == ROWS_A_STEP:
                     yield
+            # The next table can reuse the memory of these rows.
+            setattr(wire, name, [])
         yield from _decoding_sessions(wire.kafka_sessions, fold)
         wire.kafka_sessions = []
         yield from _decoding_objects(wire.archive_objects, fold)
@@ -275,17 +282,28 @@ def digest_of(data: bytes | memoryview) -> str:
 
 
 def _encoding_archives(fold: Fold, add: Callable[[bytes], None]) -> Steps[None]:
-    work = 0
+    work, small = 0, list[Any]()
     for vcid, archive in fold.archives.items():
-        fields = to_wire(msgspec.structs.replace(archive, slices=()))
-        add(_array_head(2) + _encode(vcid) + _array_head(len(fields)))
-        add(_elements(fields[:_SLICES_AT]) + _array_head(len(archive.slices)))
-        yield from in_chunks(archive.slices, lambda some: add(_elements(rows.slices_to_wire(some))))
-        add(_elements(fields[_SLICES_AT + 1 :]))
+        if len(archive.slices) < SLICES_A_STEP:
+            small.append((vcid, to_wire(archive)))
+        else:
+            add(_elements(small))
+            small.clear()
+            yield from _encoding_archive(vcid, archive, add)
         work += _SLICES_A_ROW + len(archive.slices)
         if work >= SLICES_A_STEP:
-            work = 0
+            add(_elements(small))
+            work, small = 0, []
             yield
+    add(_elements(small))
+
+
+def _encoding_archive(vcid: int, archive: Archive, add: Callable[[bytes], None]) -> Steps[None]:
+    fields = to_wire(msgspec.structs.replace(archive, slices=()))
+    add(_array_head(2) + _encode(vcid) + _array_head(len(fields)))
+    add(_elements(fields[:SLICES_AT]) + _array_head(len(archive.slices)))
+    yield from in_chunks(archive.slices, lambda some: add(_elements(rows.slices_to_wire(some))))
+    add(_elements(fields[SLICES_AT + 1 :]))
 
 
 def _encoding_objects(fold: Fold, add: Callable[[bytes], None]) -> Steps[None]:
@@ -304,7 +322,8 @@ def _decoding_sessions(stored: list[msgspec.Raw], fold: Fold) -> Steps[None]:
 def _decoding_archives(stored: list[msgspec.Raw], fold: Fold) -> Steps[None]:
     work = 0
     for raw in stored:
-        vcid, archive = yield from _decoding_archive(raw)
+        is_small = len(raw) <= LARGE_ROW_BYTES
+        vcid, archive = _decode_archive(raw) if is_small else (yield from _decoding_archive(raw))
         fold.archives[vcid] = archive
         work += _SLICES_A_ROW + len(archive.slices)
         if work >= SLICES_A_STEP:
@@ -313,14 +332,12 @@ def _decoding_archives(stored: list[msgspec.Raw], fold: Fold) -> Steps[None]:
 
 
 def _decoding_archive(raw: msgspec.Raw) -> Steps[tuple[int, Archive]]:
-    if len(raw) <= LARGE_ROW_BYTES:
-        return _decode_archive(raw)
     vcid, fields = _decode_fields(raw)
     slices: list[Slice] = []
     yield from in_chunks(
-        _decode_elements(fields[_SLICES_AT]), lambda some: slices.extend(map(_decode_slice, some))
+        _decode_elements(fields[SLICES_AT]), lambda some: slices.extend(map(_decode_slice, some))
     )
-    fields[_SLICES_AT] = msgspec.Raw(_array_head(0))
+    fields[SLICES_AT] = msgspec.Raw(_array_head(0))
     _, archive = _decode_archive(_encode((vcid, fields)))
     return vcid, msgspec.structs.replace(archive, slices=tuple(slices))
 
