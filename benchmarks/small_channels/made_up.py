@@ -1,6 +1,6 @@
 """Makes a store of many channels in a minute, where really filling it takes half an hour.
 
-A few channels are real. Each of the others gets a copy of a real one's record, and of its rows and
+A few channels are real. Each of the others gets a copy of a real one's record and note, and of its rows and
 its producer's session in the checkpoint. A member holds and loads the same as after a real fill,
 but the made-up channels have no bytes of their own, and must not be read or deleted.
 """
@@ -10,12 +10,15 @@ import math
 import sqlite3
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from secrets import token_hex
 from unittest.mock import patch
 
 import woodpecker as wp
+from woodpecker.log.formats.records import digest_of
 from woodpecker.streaming import standalone
 from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.core.backup.topic_notes import NoteKey
 from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.core.tables.base import VcidTable
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -55,6 +58,13 @@ async def make_up(folder, count, name_of, converse):
     )
     with closing(sqlite3.connect(f"{folder}/metadata.sqlite")) as database, database:
         database.executemany("INSERT INTO record (key, value) VALUES (?, ?)", rows)
+    _write_notes(Path(folder, "objects"), made)
+
+
+def _write_notes(folder, made):
+    for record in made:
+        content = codec.encode(record, nonce="0" * 32)
+        (folder / NoteKey(record.vcid, 1, 1, 0, digest_of(content)).path).write_bytes(content)
 
 
 async def _until_archived(node):

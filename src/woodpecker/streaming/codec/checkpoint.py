@@ -28,6 +28,7 @@ from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.members import ConsumerGroup
 from woodpecker.streaming.core.groups.share import ShareGroup
+from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.queues.records import QueueRow
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.steps import SLICES_A_STEP, Steps, at_once, in_chunks
@@ -113,7 +114,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "sessions": msgspec.msgpack.Decoder(tuple[str, rows.Session]).decode,
     "open": msgspec.msgpack.Decoder(tuple[int, rows.Txn]).decode,
     "broadcasts": msgspec.msgpack.Decoder(tuple[tuple[int, int], rows.RecordPosition]).decode,
-    "offsets": msgspec.msgpack.Decoder(tuple[int, rows.Offsets]).decode,
+    "offsets": msgspec.msgpack.Decoder(tuple[int, Offsets]).decode,
     "groups": msgspec.msgpack.Decoder(tuple[str, rows.Group]).decode,
     "kept": msgspec.msgpack.Decoder(tuple[int, Marks]).decode,
     "policies": msgspec.msgpack.Decoder(tuple[int, Policy]).decode,
@@ -142,7 +143,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "group_owners": msgspec.msgpack.Decoder(tuple[str, str]).decode,
 }
 # Most channels have a row in these tables, which consists only of numbers.
-_PLAIN_TABLES = frozenset(("kept", "uncopied", "write_ends", "starts", "finished"))
+_PLAIN_TABLES = frozenset(("offsets", "kept", "uncopied", "write_ends", "starts", "finished"))
 _FIELDS = _Fold.__struct_fields__
 # The fields that each format stores.
 _NAMES = {

@@ -1,6 +1,7 @@
 """Keeps a note of each topic's record in the bucket. ``core/backup/topic_notes.py`` has the rules."""
 
 import asyncio
+from collections.abc import Iterable
 from weakref import WeakValueDictionary
 
 from woodpecker.base.runtime.waves import in_pool
@@ -14,6 +15,10 @@ from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.stamps import in_time
 from woodpecker.streaming.metadata.topic_notes import NOTES_AT_ONCE, list_notes
 
+TOPICS_A_TURN = 500
+# A new coordinator compares all notes. With many topics, it lets the logs open first.
+TOPICS_A_SECOND_OF_DELAY = 10_000
+
 
 class TopicNotes:
     """Follows the catalog of one coordinator. Use it on one event loop."""
@@ -22,9 +27,11 @@ class TopicNotes:
         self._records = context.records
         self._stamps = context.stamps
         self._bucket = ServiceNotes(context.records, context.stamps, context.runtime)
+        self._runtime = context.runtime
+        self._due_ms = 0.0
         self._epoch = context.epoch
         self._catalog = catalog
-        self._notes: dict[int, set[NoteKey]] = {}
+        self._notes: dict[int, tuple[NoteKey, ...]] = {}  # a set would take twice the memory
         self._changed: dict[int, str] = {}  # the names of topics, by vcid
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._is_listed = False
@@ -35,8 +42,8 @@ class TopicNotes:
     def begin(self) -> None:
         """Take note of the loaded catalog. Without topics, no earlier note can matter."""
         self._is_listed = not self._catalog.channels
-        for record in self._catalog.channels.values():
-            self._watch(record)
+        delay_s = len(self._catalog.channels) // TOPICS_A_SECOND_OF_DELAY
+        self._due_ms = self._runtime.monotonic_ms() + 1000 * delay_s
 
     def _watch(self, record: VchannelRecord) -> None:
         if not record.topic:
@@ -45,7 +52,8 @@ class TopicNotes:
     @property
     def is_due(self) -> bool:
         """Whether ``catch_up`` may have something to do."""
-        return bool(self._changed)
+        has_work = bool(self._changed) or not self._is_listed
+        return has_work and self._runtime.monotonic_ms() >= self._due_ms
 
     async def note(self, topic: VchannelRecord) -> None:
         """Note a change that was checked against the stamps, unless the bucket is slow or down."""
@@ -70,7 +78,7 @@ class TopicNotes:
             await self._list()
         changed, self._changed = self._changed, {}
         try:
-            if due := [vcid for vcid, name in changed.items() if self._differs(vcid, name)]:
+            if due := await self._differing(changed):
                 await self._stamps.check()
                 await in_pool(lambda vcid: self._write(vcid, changed[vcid]), due, NOTES_AT_ONCE)
                 await self._delete([key for vcid in due for key in self._old(vcid, changed[vcid])])
@@ -78,12 +86,32 @@ class TopicNotes:
             self._changed = changed | self._changed
             raise
 
+    async def _differing(self, names: dict[int, str]) -> list[int]:
+        due = []
+        for number, (vcid, name) in enumerate(names.items(), 1):
+            if self._differs(vcid, name):
+                due.append(vcid)
+            if number % TOPICS_A_TURN == 0:
+                await self._runtime.sleep_ms(0)
+        return due
+
+    def _change(
+        self, vcid: int, *, add: Iterable[NoteKey] = (), drop: NoteKey | None = None
+    ) -> None:
+        if keys := {*self._notes.get(vcid, ()), *add}.difference((drop,)):
+            self._notes[vcid] = tuple(keys)
+        else:
+            self._notes.pop(vcid, None)
+
     async def _list(self) -> None:
         listed = await list_notes(self._stamps)
         # This proves that none of the notes is a successor's.
         await self._catalog.confirm_all("")
         for vcid, keys in listed.items():
-            self._notes.setdefault(vcid, set()).update(keys)
+            if vcid in self._notes:
+                self._change(vcid, add=keys)
+            else:
+                self._notes[vcid] = keys
             self._epoch = max(self._epoch, max(keys).epoch)
             # The catalog lacks a damaged record, whose note is then the only copy.
             if not self._records.unreadable:
@@ -112,13 +140,12 @@ class TopicNotes:
                 return
             number = 1 if last is None else last.number + 1
             key = NoteKey(vcid, self._epoch, number, self._stamps.number, digest_of(content))
-            notes = self._notes.setdefault(vcid, set())
             # A write that fails may still arrive, so its number is taken, but its content is due.
-            notes.add(unsure := key._replace(digest=""))
+            unsure = key._replace(digest="")
+            self._change(vcid, add=[unsure])
             self._changed[vcid] = name
             await self._bucket.note_topic(key.path, content)
-            notes.discard(unsure)
-            notes.add(key)
+            self._change(vcid, add=[key], drop=unsure)
 
     def _old(self, vcid: int, name: str) -> list[NoteKey]:
         keys = sorted(self._notes.get(vcid, ()))
@@ -131,6 +158,4 @@ class TopicNotes:
             await self._stamps.objects.delete(paths)
         for key in keys:
             self._may_have_strays |= not key.digest
-            self._notes[key.vcid].discard(key)
-            if not self._notes[key.vcid]:
-                del self._notes[key.vcid]
+            self._change(key.vcid, drop=key)

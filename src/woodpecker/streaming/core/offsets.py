@@ -35,7 +35,7 @@ KEPT_BATCHES = 5
 SEQUENCES = 1 << 31  # sequence numbers wrap around to 0 here
 
 
-class Offsets(Struct, frozen=True, kw_only=True):
+class Offsets(Struct, frozen=True, kw_only=True, array_like=True, gc=False):
     """The offset counters of one channel.
 
     Attributes:

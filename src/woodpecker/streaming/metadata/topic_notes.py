@@ -13,9 +13,13 @@ from woodpecker.streaming.metadata.stamps import Stamps
 NOTES_AT_ONCE = 32
 
 
-async def list_notes(stamps: Stamps) -> dict[int, set[NoteKey]]:
+async def list_notes(stamps: Stamps) -> dict[int, tuple[NoteKey, ...]]:
     """Return the notes of all topics, by vcid. Raises: Unavailable."""
-    return by_topic([info.key async for page in stamps.objects.list(PREFIX) for info in page])
+    notes: dict[int, tuple[NoteKey, ...]] = {}
+    async for page in stamps.objects.list(PREFIX):
+        for vcid, keys in by_topic(info.key for info in page).items():
+            notes[vcid] = (*notes.get(vcid, ()), *keys)
+    return notes
 
 
 async def read_notes(stamps: Stamps, vcids: Container[int]) -> list[tuple[NoteKey, VchannelRecord]]:

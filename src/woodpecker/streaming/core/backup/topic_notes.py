@@ -49,7 +49,7 @@ def by_topic(paths: Iterable[str]) -> dict[int, set[NoteKey]]:
 
 def content_of(record: VchannelRecord) -> VchannelRecord:
     """Return what to note. A repair uses it only once a log has the topic, so it is active."""
-    return replace(record, state=Life.ACTIVE)
+    return record if record.state is Life.ACTIVE else replace(record, state=Life.ACTIVE)
 
 
 def with_notes(

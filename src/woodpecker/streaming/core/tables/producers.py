@@ -15,7 +15,7 @@ KEPT_RESULTS = 16
 KEPT_VERDICTS = 64
 
 
-class Result(Struct, frozen=True, kw_only=True):
+class Result(Struct, frozen=True, kw_only=True, array_like=True, gc=False):
     """The answer that a batch was given.
 
     Attributes:
@@ -46,7 +46,7 @@ class TxnOutcome:
     reason: str = ""
 
 
-class Session(Struct, frozen=True, kw_only=True):
+class Session(Struct, frozen=True, kw_only=True, gc=False):
     """The state of one producer. Its sequence numbers continue from one epoch to the next.
 
     Attributes:
