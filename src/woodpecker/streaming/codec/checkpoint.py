@@ -45,7 +45,8 @@ from woodpecker.streaming.core.txn.records import PendingOffset, Target
 MAGIC = b"WPSC"
 FORMAT = 9
 ROWS_A_STEP = 200
-LARGE_ROW_BYTES = 512 << 10  # the slices of a larger archive are decoded in several steps
+LARGE_ROW_BYTES = 512 << 10  # the slices of a larger archive take several steps
+_SLICE_BYTES = 100
 _SLICES_A_ROW = SLICES_A_STEP // ROWS_A_STEP
 _DIGEST_AT = 5
 _BODY_AT = 21
@@ -285,7 +286,7 @@ def digest_of(data: bytes | memoryview) -> str:
 def _encoding_archives(fold: Fold, add: Callable[[bytes], None]) -> Steps[None]:
     work, small = 0, list[Any]()
     for vcid, archive in fold.archives.items():
-        if len(archive.slices) < SLICES_A_STEP:
+        if len(archive.slices) * _SLICE_BYTES <= LARGE_ROW_BYTES:
             small.append((vcid, to_wire(archive)))
         else:
             add(_elements(small))

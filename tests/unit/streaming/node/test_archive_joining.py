@@ -99,7 +99,7 @@ async def test_slices_are_joined_once_and_their_neighbours_are_not_moved(object_
         archive, sizes = member.leader.archive, [one.size_bytes for one in slices_of(member)]
         assert [size >= 3000 for size in sizes] == [True] * 2 + [False] * 4
         assert archive.written_bytes < sum(sizes) + sum(sizes[:2]) + 400
-        assert (archive.figures.unsettled_slices, archive.figures.merging.size_bytes) == (5, 0)
+        assert (archive.figures.unsettled_slices, archive.figures.merging.size_bytes) == (4, 0)
 
 
 @on_virtual_time
@@ -111,6 +111,8 @@ async def test_a_due_join_does_not_part_a_merge_from_those_that_share_its_reads(
     ):
         planner = MergePlanner(member.leader, compacted=False)
         planner._fold, planner.since_tick = a_fold([130_000_000] * 4 + [24_000] * 20, channels=2), 0
+        for vcid in (0, 1):
+            planner.look_again(vcid)
         jobs = [(job.vcid, job.is_merge, job.turn) for job in await planner.fresh_jobs()]
         assert sorted(jobs) == [(0, False, 0), (0, True, 0), (1, True, 0)]
 
