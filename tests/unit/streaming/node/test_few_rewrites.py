@@ -37,7 +37,7 @@ async def test_only_the_oldest_slices_beyond_the_bound_are_joined(bound, joins):
         await check(cluster, member)
         are_joined = [one.size_bytes >= 3000 for one in slices_of(member)]
         assert are_joined == [True] * joins + [False] * (16 - 6 * joins)
-        assert member.leader.archive.figures.unsettled_slices == 17 - 6 * joins
+        assert member.leader.archive.figures.unsettled_slices == 16 - 6 * joins
 
 
 @on_virtual_time
