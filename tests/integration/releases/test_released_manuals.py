@@ -61,7 +61,7 @@ UPGRADE_STEPS = [
     # A change that makes messages expire asks.
     ("docs/guides/slow.md", "--retention-bytes 10MB", "--retention-bytes 10MB --yes"),
     # A log's replica trims only if it is asked to.
-    ("examples/key_value_store.py", 'name="state",', 'name="state", trim=True,'),
+    ("examples/key_value_store.py", 'name="state",', 'name="state", trim=not read_only,'),
     # A new grant to read no longer covers the groups of those names.
     (
         "docs/guides/lost-metadata.md",
