@@ -47,6 +47,11 @@ class ChannelReplica(Shown, Handle):
         return self._inner.bookmark
 
     @property
+    def is_finished(self) -> bool:
+        """Whether the channel is finished, and its last message has been applied."""
+        return self._inner.is_finished
+
+    @property
     def ended_by(self) -> BaseException | None:
         """The error that ended this replica, or None if there has been none."""
         return self._inner.ended_by
@@ -58,6 +63,7 @@ class ChannelReplica(Shown, Handle):
 
     wait_for = mirror(replica.ChannelReplica.wait_for)
     catch_up = mirror(replica.ChannelReplica.catch_up)
+    wait_finished = mirror(replica.ChannelReplica.wait_finished)
     snapshot = mirror(replica.ChannelReplica.snapshot)
 
     def transact(

@@ -68,7 +68,8 @@ class Subscription(Shown, Handle, Taking[Message]):
         return self.open()
 
     def _fetch(self) -> Message | None:
-        self._portal.call(self._inner._fill())
+        if not self._portal.call(self._inner._fill()):
+            raise StopIteration
         return self._take()
 
     @property
@@ -193,7 +194,7 @@ class SharedSubscription(Shown, Handle, Taking[SharedMessage]):
 
     @property
     def is_stopped(self) -> bool:
-        """Whether ``stop`` has been called."""
+        """Whether ``stop`` has been called, or the last job of a finished channel is done."""
         return self._inner.is_stopped
 
     def take(

@@ -509,6 +509,8 @@ class Channel(Shown):
     reset_subscription = mirror(channel_module.Channel.reset_subscription)
     count = mirror(channel_module.Channel.count)
     last = mirror(channel_module.Channel.last)
+    finish = mirror(channel_module.Channel.finish)
+    is_finished = mirror(channel_module.Channel.is_finished)
     trim = mirror(channel_module.Channel.trim)
     delete_subscription = mirror(channel_module.Channel.delete_subscription)
     replicas = mirror(channel_module.Channel.replicas)

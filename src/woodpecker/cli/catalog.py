@@ -30,9 +30,10 @@ class Listed:
 
 
 def _channel(app: CommandGroup) -> None:
-    from woodpecker.cli.channel import channels, trim, verify
+    from woodpecker.cli.channel import channels, finish, trim, verify
 
     group = channels.add_to(app)
+    finish.add_to(group)
     trim.add_to(group)
     verify.add_to(group)
 

@@ -281,6 +281,8 @@ class Subscribe:
         takes_stored: the payloads of a batch may come as the archive stores them. A batch of up
             to half the credit is then never divided.
         inspects: the client only counts or shows the messages, so they do not count as delivered.
+        outlasts_finish: at the end of a finished channel, it gets a ``Progress`` that says so, and
+            stays to hear of further progress. Any other consumer gets ``ConsumerEnded``.
     """
 
     consumer: int  # chosen by the client, unique on this stream
@@ -297,6 +299,7 @@ class Subscribe:
     needs_tombstones_from: Position | None = None
     takes_stored: bool = False
     inspects: bool = False
+    outlasts_finish: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -374,21 +377,23 @@ class Progress:
     ``consumers`` empty: for every consumer of the stream that was ``Started``. Else it names those whose data
     below ``position`` has all been sent before this frame: the receiver cannot know by itself who waits for
     credit, and resumes there after a cut. ``tick``: nothing at or below it can still come. ``proof_age_ms``:
-    how old the newest proof of ownership is.
+    how old the newest proof of ownership is. ``is_finished``: no message will ever follow.
     """
 
     position: Position
     tick: int
     proof_age_ms: int
     consumers: Sequence[int] = ()
+    is_finished: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumerEnded:
-    """Node: the end bound is reached, or ``Unsubscribe`` was done."""
+    """Node: the end bound or the end of a finished channel is reached, or ``Unsubscribe`` was done."""
 
     consumer: int
     position: Position
+    is_finished: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -175,6 +175,13 @@ class Settled:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Drained:
+    """The channel is finished, and all jobs of the queue are durably done. The worker may leave."""
+
+    worker: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Leave:
     """Removes a worker. Whatever it still holds returns without counting as a delivery."""
 
@@ -190,4 +197,15 @@ class WorkerEnded:
 
 
 WorkUp = WorkHello | Join | Demand | Running | Settle | Leave | Close
-WorkDown = WorkReady | Joined | Jobs | RunningNoted | Settled | WorkerEnded | Moved | Close | Closed
+WorkDown = (
+    WorkReady
+    | Joined
+    | Jobs
+    | RunningNoted
+    | Settled
+    | Drained
+    | WorkerEnded
+    | Moved
+    | Close
+    | Closed
+)

@@ -125,7 +125,11 @@ _MESSAGES = (
         {"Fold": "mirrors promotions promoted_copies"},
         (_KEPT, _KEPT, _dropped("The copy has those of its own source."), _KEPT),
     ),
-    Part("That a channel is finished", {"Fold": "finished"}, (_KEPT, _KEPT, _KEPT, _KEPT)),
+    Part(
+        "That a channel is finished",
+        {"Fold": "finished"},
+        (_KEPT, _KEPT, Cell(Fate.KEPT, "The promotion copies it, unless it is forced."), _KEPT),
+    ),
     Part(
         "What conditional writes rely on",
         {"Fold": "key_guards write_ends writes_from"},
@@ -267,6 +271,11 @@ _INTERNAL = (
         "Whether a channel has its own logs",
         {"VchannelRecord": "own_log"},
         _KEPT, _KEPT, _dropped("It only places the channel."), _KEPT,
+    ),
+    _internal(
+        "Whether a broadcast must ask if a channel is finished",
+        {"VchannelRecord": "may_be_finished"},
+        _KEPT, _dropped("It asks about every restored channel."), _KEPT, _KEPT,
     ),
     _internal(
         "The archive",

@@ -2,6 +2,7 @@
 
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.tables.finishes import Finish
 from woodpecker.streaming.core.tables.key_guards import GuardKeys
 from woodpecker.streaming.core.write.admission import Admit, data_meta, meta_of
 from woodpecker.streaming.core.write.conditions import with_verdicts
@@ -40,6 +41,21 @@ def guarded() -> Fold:
     records = [
         (kinds.Term(incarnation="i", features=12), 0),
         *((body, 7) for body in (kinds.Create(name="orders:1"), *GUARDS)),
+    ]
+    for tick, (body, vcid) in enumerate(records):
+        fold.apply(meta_of(fold, body, tick=tick, limit=90, vcid=vcid))
+    return fold
+
+
+FINISH_COLUMNS = [kinds.StreamColumn(term=2, limit=90, low=5, body=Finish(), vcid=7)]
+
+
+def finished() -> Fold:
+    """Return the fold of a log with a finished channel."""
+    fold = Fold()
+    records = [
+        (kinds.Term(incarnation="i", features=12), 0),
+        *((body, 7) for body in (kinds.Create(name="chat"), Finish())),
     ]
     for tick, (body, vcid) in enumerate(records):
         fold.apply(meta_of(fold, body, tick=tick, limit=90, vcid=vcid))

@@ -558,6 +558,16 @@ BINARY = [
         value=condition_samples.guarded(),
     ),
     Golden(
+        file="stream-finish-checkpoint.v9",
+        make=lambda: encode_checkpoint(condition_samples.finished()),
+        value=condition_samples.finished(),
+    ),
+    Golden(
+        file="stream-finish-columns.v1",
+        make=lambda: stream_samples.encode_columns(condition_samples.FINISH_COLUMNS),
+        value=condition_samples.FINISH_COLUMNS,
+    ),
+    Golden(
         file="stream-guard-columns.v1",
         make=lambda: stream_samples.encode_columns(condition_samples.GUARD_COLUMNS),
         value=condition_samples.GUARD_COLUMNS,

@@ -143,6 +143,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-start-columns.v1": decode_columns,
     "stream-condition-columns.v1": decode_columns,
     "stream-condition-checkpoint.v8": decode_checkpoint,
+    "stream-finish-columns.v1": decode_columns,
+    "stream-finish-checkpoint.v9": decode_checkpoint,
     "stream-guard-columns.v1": decode_columns,
     "stream-guard-checkpoint.v9": decode_checkpoint,
     "stream-redrive-columns.v1": decode_columns,

@@ -41,6 +41,7 @@ WORDS = {
     "channel create": "{new}",
     "channel alter": "{topic} --partitions 2 --force",
     "channel delete": "{topic} --yes",
+    "channel finish": "{topic} --yes",
     "channel trim": "{topic} --before latest --force --yes",
     "subscribe": "{topic} {name} --max 1",
     "subscription alter": "{topic} {name}.queue --max-deliveries 9",

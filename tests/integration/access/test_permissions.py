@@ -50,7 +50,7 @@ from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.erasure import ScrubLog
-from woodpecker.streaming.requests.finishing import FinishPartition
+from woodpecker.streaming.requests.finishing import FinishChannel, FinishPartition
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
 from woodpecker.streaming.requests.keys import AgreeOnKeys, GuardPartition, GuardStep
 from woodpecker.streaming.requests.modes import CheckMode
@@ -449,6 +449,8 @@ GRPC = {
     ),
     "ChangeChannel": (MANAGE, fixed(requests.ChangeChannel(name=TOPIC, retention_age_s=0))),
     "DeleteChannel": (MANAGE, unary(delete_channel)),
+    # The channel has another number, so it stays open for the other cases.
+    "FinishChannel": (MANAGE, fixed(FinishChannel(name=TOPIC, vcid=1 << 40))),
     "AppendControl to trim": (MANAGE, unary(trim)),
     "AppendControl": (NO_USER, unary(of_channel(requests.AppendControl, term=1, kind="vc-keep"))),
     "DescribeCluster": (OPERATE, fixed(requests.DescribeCluster())),

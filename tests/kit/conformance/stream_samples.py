@@ -43,7 +43,7 @@ from woodpecker.streaming.requests.backup import (
 )
 from woodpecker.streaming.requests.broadcasts import BroadcastChecked, CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.erasure import ScrubLog, ScrubState
-from woodpecker.streaming.requests.finishing import FinishPartition
+from woodpecker.streaming.requests.finishing import FinishChannel, FinishPartition
 from woodpecker.streaming.requests.groups import (
     ConfigureShareGroup,
     GroupOffsets,
@@ -700,6 +700,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         _CHANNEL,
     ),
     (requests.AlignTicks(name="orders", vcid=5), requests.Done()),
+    (FinishChannel(name="chat", vcid=5, unchanged_since=Position(9, 1), origin=ORIGIN), _DONE),
     (AgreeOnKeys(name="orders:1", vcid=6, partitions=4), requests.Done()),
     (requests.ScopeSubscription(name="orders", vcid=5, subscription="s", is_single=True), _CHANNEL),
     (

@@ -51,6 +51,7 @@ WORK_DOWN: tuple[work_frames.WorkDown, ...] = (
         max_deliveries=3,
     ),
     work_frames.RunningNoted(worker=3),
+    work_frames.Drained(worker=3),
     work_frames.Settled(worker=1, number=4),
     work_frames.WorkerEnded(worker=1),
     work_frames.WorkerEnded(worker=2, refusal=Refusal(kind=ErrorCode.NOT_FOUND, message="gone")),

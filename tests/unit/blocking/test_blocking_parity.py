@@ -225,6 +225,23 @@ def replicate(client, partitions):
     yield [[one.name for one in found] for found in (channel.replicas(), client.replicas())]
 
 
+def finish(client):
+    channel = client.create_channel("chat")
+    with channel.producer() as producer:
+        last = producer.send(b"last")
+        yield channel.is_finished(), channel.finish(unchanged_since=last), channel.is_finished()
+        with pytest.raises(wp.ChannelFinished):
+            producer.send(b"late")
+    yield [one.payload for one in channel.consume()], len(list(channel.consume_batches()))
+    yield channel.to_arrow(end=None).read_all().num_rows
+    with channel.subscribe("reader") as subscription:
+        yield [subscription.ack(one) for one in subscription]
+    with channel.subscribe("jobs", shared=True, dead_letters="") as jobs:
+        yield jobs.run(id), list(jobs)
+    with channel.replica(list) as replica:
+        yield replica.wait_finished(timeout_s=60), replica.is_finished
+
+
 def scenario(client, partitions):
     client.open().create_channel("orders", partitions=partitions, retention_age_s=60)
     client.alter_channel("orders", attributes={"team": "shop"})
@@ -237,6 +254,7 @@ def scenario(client, partitions):
     yield from compact(client, partitions)
     yield from work(client, partitions)
     yield from replicate(client, partitions)
+    yield from finish(client)
     yield [made.name for made in client.create_channels(["x", "y"])]
     yield sorted(client.broadcast(["x", "y"], b"schema", key="k"))
     yield client.delete_channel("x"), client.list_channels(), client.close()

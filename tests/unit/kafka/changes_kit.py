@@ -32,6 +32,7 @@ from woodpecker.streaming.requests import mirror, replicas
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.broadcasts import SendBroadcast
 from woodpecker.streaming.requests.cluster import AlignTicks
+from woodpecker.streaming.requests.finishing import FinishChannel
 from woodpecker.streaming.requests.parts import PutPart
 from woodpecker.streaming.requests.queues import RedriveJobs
 from woodpecker.streaming.requests.splits import Rebalance
@@ -262,6 +263,7 @@ ATTEMPTS = {"native": {
     "ChangeChannel": plain(lambda s: requests.ChangeChannel(name=s.topic, retention_age_s=9**9)),
     "ChangeChannel: partitions": plain(lambda s: requests.ChangeChannel(name=s.topic, partitions=2)),
     "DeleteChannel": plain(lambda s: requests.DeleteChannel(name=s.topic, request=s.name)),
+    "FinishChannel": plain(lambda s: FinishChannel(name=s.topic)),
     "AppendControl: trim": trim,
     "PromoteMirror": promote,
     "RevertMirror": revert,

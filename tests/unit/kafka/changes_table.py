@@ -31,7 +31,7 @@ def _listed(text):
 NATIVE = {
     "Produce": WRITE, "Broadcast": WRITE, "SendBroadcast": WRITE,
     "CreateChannel": MANAGE, "ChangeChannel": MANAGE, "ChangeChannel: partitions": MANAGE,
-    "DeleteChannel": MANAGE, "AppendControl: trim": MANAGE,
+    "DeleteChannel": MANAGE, "FinishChannel": MANAGE, "AppendControl: trim": MANAGE,
     "PromoteMirror": MANAGE, "RevertMirror": MANAGE,
     "AppendMirrored": ("write manage",), "CommitMirrored": ("read write manage",),
     "OpenCursor": THEIRS, "OpenCursor: a new one": ("read",), "ScopeSubscription": THEIRS,
@@ -89,7 +89,7 @@ CONSOLE = {
 COMMANDS = {
     "produce": WRITE, "broadcast send": WRITE,
     "channel create": MANAGE, "channel alter": MANAGE, "channel delete": MANAGE,
-    "channel trim": ("read manage",),
+    "channel finish": MANAGE, "channel trim": ("read manage",),
     "subscribe": THEIRS, "subscription alter": THEIRS, "subscription reset": THEIRS,
     "subscription delete": THEIRS, "group reset": THEIRS, "group delete": THEIRS,
     "replica delete": THEIR_REPLICA,

@@ -363,6 +363,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
             **_facts(info),
             "compaction": compaction_of(info),
             "protected": is_protected(info.attributes),
+            "finished": first.is_finished,
             "mirror": None if source is None else asdict(source),
             "not_enforced": caveats_of(info),
             "read_point": {"seq": position.seq, "tick": position.tick, "term": position.term},

@@ -23,7 +23,6 @@ CODES = {
     "conflict": 6,
     "fenced": 7,
     "log_ended": 8,
-    "channel_finished": 8,
     "not_written": 9,
     "overloaded": 10,
     "outcome_unknown": 11,
@@ -33,6 +32,7 @@ CODES = {
     "closed": 15,
     "aborted": 17,
     "producer_expired": 18,
+    "channel_finished": 19,
 }
 # Errors name what a Python program would write; a shell has other words for it.
 WORDS = {

@@ -55,6 +55,7 @@ from woodpecker.streaming.core.channels.modes import MODE, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.mirror.source import (
     HAS_BROADCAST_KEYS,
+    IS_FINISHED,
     SAVED_REPLICAS,
     UNFINISHED_SUBSCRIPTIONS,
 )
@@ -124,7 +125,7 @@ async def _native_readers(
 ) -> list[SettingResponse]:
     """Tell a mirror what its promotion would leave behind [C1400]."""
     shown = []
-    if not {SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS, HAS_BROADCAST_KEYS}.isdisjoint(keys):
+    if {SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS, HAS_BROADCAST_KEYS, IS_FINISHED} & set(keys):
         check(context, Action.READ, topic)
     if SAVED_REPLICAS in keys:
         replicas = await context.readers.saved_replicas(topic)
@@ -135,6 +136,9 @@ async def _native_readers(
     if HAS_BROADCAST_KEYS in keys:
         has_keys = await context.readers.has_broadcast_keys(topic)
         shown.append(read_only(HAS_BROADCAST_KEYS, json.dumps(has_keys), Type.BOOLEAN))
+    if IS_FINISHED in keys:
+        is_finished = await context.readers.is_finished(topic)
+        shown.append(read_only(IS_FINISHED, json.dumps(is_finished), Type.BOOLEAN))
     return shown
 
 

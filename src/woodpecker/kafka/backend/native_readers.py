@@ -10,6 +10,7 @@ from woodpecker.kafka.backend.refusals import refused_by
 from woodpecker.kafka.backend.topics import ANSWER_MS, ChannelTopics
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.read_points import read_points
 from woodpecker.streaming.client.replicas.descriptions import describe_replicas
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.codec.records import BROADCASTS, broadcast
@@ -59,6 +60,15 @@ class NativeReaders:
         finally:
             await lanes.close()
         return len({name for names in found for name in names})
+
+    async def is_finished(self, topic: str) -> bool:
+        """Return whether the topic takes no more messages."""
+        first, *_ = await self._topics.channels(topic)
+        try:
+            (point,) = await read_points(self._env, [first])
+        except WoodpeckerError as error:
+            raise refused_by(error) from error
+        return point.is_finished
 
     async def has_broadcast_keys(self, topic: str) -> bool:
         """Return False only if no caller's key is known to stand for a broadcast to the topic."""

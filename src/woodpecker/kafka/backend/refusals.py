@@ -3,7 +3,7 @@
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.quotas import QUOTA
-from woodpecker.streaming.core.refusals import SERVER_BUG, STRAY_KEY, ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import FINISHED, SERVER_BUG, STRAY_KEY, ErrorCode, Refusal
 from woodpecker.streaming.core.txn.coordinator import (
     BAD_STATE,
     CONCURRENT,
@@ -37,6 +37,7 @@ _INVALID = {
     STRAY_KEY: Error.INVALID_RECORD,
     QUOTA: Error.POLICY_VIOLATION,
     READ_ONLY: Error.POLICY_VIOLATION,
+    FINISHED: Error.POLICY_VIOLATION,
     BAD_STATE: Error.INVALID_TXN_STATE,
     UNKNOWN_PRODUCER: Error.INVALID_PRODUCER_ID_MAPPING,
     # After this error, clients abort and initialize again (KIP-360).

@@ -497,8 +497,8 @@ class Channel(ChannelAdmin):
     ) -> Appended:
         """Append each committed message to an Iceberg table exactly once, until you cancel the call.
 
-        The table stores how far it has got, so a later call continues there. ``payload``,
-        ``decode`` and ``schema_registry`` work as in ``to_arrow``.
+        It returns after the last message of a finished channel. The table stores how far it has got,
+        so a later call continues there. ``payload``, ``decode`` and ``schema_registry`` work as in ``to_arrow``.
 
         Args:
             table: A name such as ``"shop.orders"``. The table is created if it is missing.

@@ -3,6 +3,7 @@
 import logging
 from dataclasses import replace
 from functools import partial
+from types import EllipsisType
 
 from woodpecker.base.runtime.waves import together
 from woodpecker.errors import InvalidRequest, NotFound
@@ -26,7 +27,9 @@ from woodpecker.streaming.client.subscriptions.admin import (
     sum_of,
 )
 from woodpecker.streaming.client.trimming import ChannelTrim, all_of, trim
+from woodpecker.streaming.client.write.conditions import Since, condition_of
 from woodpecker.streaming.core.values import ANYTHING, Boundary, Position, Start, Where
+from woodpecker.streaming.requests.finishing import FinishChannel
 from woodpecker.streaming.requests.replicas import DeleteReplica, ReplicaRef
 
 _log = logging.getLogger("woodpecker.replica")
@@ -39,6 +42,38 @@ class ChannelAdmin(QueueAdmin):
         super().__init__(env, lanes, layout)
         self._info = layout.first
         self.name = self._info.name
+
+    async def finish(self, *, unchanged_since: Since | EllipsisType = ...) -> None:
+        """Close the channel to further messages, for good. A second call has no effect.
+
+        Later writes raise ``ChannelFinished``, and so does the commit of an open transaction. Readers
+        and subscriptions end after the last message. Flush your own producers first.
+
+        Args:
+            unchanged_since: Finish it only if nothing was written after this position, boundary or
+                bookmark, and no transaction is open.
+        Raises:
+            Conflict: The condition does not hold. Nothing was changed.
+            InvalidRequest: The channel has several partitions or is a mirror, or you lack the
+                permission ``manage``.
+            NotFound: The channel was deleted.
+            Unavailable: The service did not answer in time. It is safe to repeat the call.
+        """
+        request = FinishChannel(name=self.name, vcid=self._info.vcid)
+        if unchanged_since is not ...:
+            at = condition_of(unchanged_since, (), 0, self._env.settings).boundary(0)
+            since = Position(at.seq, at.index, term=at.term)
+            request = replace(request, unchanged_since=since, origin=at.origin)
+        await ask_coordinator(self._env, request, f"finish channel {self.name!r}", changes=True)
+
+    async def is_finished(self) -> bool:
+        """Ask whether the channel has been finished.
+
+        Raises:
+            NotFound: The channel was deleted.
+            Unavailable: No leader answered in time.
+        """
+        return (await self._layout.read_point(self._info)).is_finished
 
     async def subscriptions(self) -> list[SubscriptionState]:
         """Return the state of each subscription in each partition, sorted by name.

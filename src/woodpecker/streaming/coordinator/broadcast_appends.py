@@ -19,7 +19,7 @@ from woodpecker.streaming.core.records import (
     Life,
     partition_number,
 )
-from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.core.refusals import FINISHED, ErrorCode, Refused
 from woodpecker.streaming.requests import AppendControl
 
 APPENDS_AT_ONCE = 64
@@ -171,6 +171,9 @@ class BroadcastAppends:
             except Refused as error:
                 if error.refusal.kind in GONE:
                     return deleted
+                # A leader finishes a channel by itself before it expires, and an order may be late.
+                if error.refusal.reason == FINISHED and len(batch) == 1:
+                    return [BroadcastResult(channel=channel, skipped="the channel was finished")]
                 raise
         positions = written.positions or [written.position]
         number = partition_number(found)

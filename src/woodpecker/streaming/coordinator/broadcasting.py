@@ -22,6 +22,7 @@ from woodpecker.streaming.coordinator.broadcast_appends import BroadcastAppends,
 from woodpecker.streaming.coordinator.broadcast_expiry import BroadcastExpirer
 from woodpecker.streaming.coordinator.broadcast_ids import BroadcastIds
 from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.coordinator.finishing import FinishGate, check_unfinished
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.access.grants import Rules, quotas_of
@@ -68,9 +69,10 @@ CHECKS_AT_ONCE = 64
 class _Task:
     """The state of one broadcast in progress."""
 
-    def __init__(self, ticket: int, key: str) -> None:
+    def __init__(self, ticket: int, record: BroadcastRecord) -> None:
         self.ticket = ticket
-        self.key = key
+        self.key = record.key
+        self.targets = frozenset(name for name, _ in record.targets)
         self.number = 0  # the broadcast's id, or 0 if it has none yet
         self.record: BroadcastRecord | None = None
         self.version: str | None = None
@@ -105,6 +107,7 @@ class BroadcastManager:
         self._has_recovered = False  # whether a repair has stored keys, which costs a further read
         self._jobs = Jobs(context.runtime, at_once=AT_ONCE)
         self._upkeep = Jobs(context.runtime, at_once=2)
+        self.gate = FinishGate(context.runtime, self._is_due)
 
     def states(self) -> Counter[str]:
         """Count the broadcasts by state. Those that have not begun count as "waiting"."""
@@ -125,6 +128,13 @@ class BroadcastManager:
         Cancellation: the broadcast continues.
         """
         self._check(request)
+        with self.gate.broadcasting(request.targets):
+            return await self._broadcast(request)
+
+    def _is_due(self, name: str) -> bool:
+        return not self._is_ready or any(name in task.targets for task in self._tasks.values())
+
+    async def _broadcast(self, request: Broadcast) -> BroadcastInfo:
         found, targets = await asyncio.gather(
             self._find(request.key), self._targets(request.targets), return_exceptions=True
         )
@@ -138,6 +148,7 @@ class BroadcastManager:
             return _as_named(_told(found), request.targets)
         if isinstance(targets, BaseException):
             raise targets
+        await check_unfinished(self._owners, targets)
         await wait_for_quotas(self._owners, self._rules(), targets)
         task = self._by_key.get(request.key)
         if task is None:
@@ -383,7 +394,7 @@ class BroadcastManager:
 
     def _add(self, record: BroadcastRecord) -> _Task:
         self._tickets += 1
-        task = _Task(self._tickets, record.key)
+        task = _Task(self._tickets, record)
         self._tasks[task.ticket] = self._by_key[task.key] = task
         return task
 

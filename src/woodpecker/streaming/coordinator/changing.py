@@ -17,7 +17,7 @@ from woodpecker.base.text import counted
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.store_errors import StoreRefused
-from woodpecker.streaming.coordinator import key_guards
+from woodpecker.streaming.coordinator import finishing, key_guards
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
@@ -45,10 +45,11 @@ from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_c
 from woodpecker.streaming.core.channels.modes import check_same_mode
 from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
+from woodpecker.streaming.core.features import FINISHES, needs_level
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
-from woodpecker.streaming.core.refusals import CONDITIONAL, ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.core.refusals import CONDITIONAL, FINISHED, ErrorCode, Refusal, Refused
+from woodpecker.streaming.metadata.features import KnownLevel, find_level
 from woodpecker.streaming.requests import (
     AlignTicks,
     AppendControl,
@@ -56,6 +57,7 @@ from woodpecker.streaming.requests import (
     Done,
     ScopeSubscription,
 )
+from woodpecker.streaming.requests.finishing import FinishChannel, FinishPartition
 from woodpecker.streaming.requests.keys import AgreeOnKeys
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 
@@ -98,6 +100,7 @@ class Changes:
         self._catalog = catalog
         self._announce = announce
         self._inheriting = Inheriting(catalog, owners, partitions)
+        self._level = KnownLevel(context.records)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._unsettled: set[str] = set()  # those whose running change may have marked the record
 
@@ -108,7 +111,7 @@ class Changes:
         """
         async with self._turns.setdefault(request.name, asyncio.Lock()):
             try:
-                record = await self._cover(await self._apply(request))
+                record = await self._cover(await self._apply_or_undo(request))
                 # The default may have changed meanwhile.
                 while self._defaults.is_outdated(record):
                     self._unsettled.add(request.name)
@@ -165,6 +168,50 @@ class Changes:
         finally:
             turn.release()
 
+    async def finish(self, gate: finishing.FinishGate, request: FinishChannel) -> Done:
+        """Finish a channel between two of its changes, and between two broadcasts [C1805].
+
+        Raises: Refused: NOT_FOUND, INVALID, CONDITION, LATER; UNKNOWN: it may be finished.
+        """
+        async with self._turns.setdefault(request.name, asyncio.Lock()):
+            record = await self._subject_of(ChangeChannel(name=request.name, vcid=request.vcid))
+            order = FinishPartition(
+                pchannel=record.pchannel, vcid=record.vcid,
+                unchanged_since=request.unchanged_since, origin=request.origin,
+            )  # fmt: skip
+            await self._mark_finish(record)
+            async with gate.finishing(record.name):
+                return await self._owners.call(record.pchannel, lambda _: order)
+
+    async def _mark_finish(self, record: VchannelRecord) -> None:
+        if await self._level.read() < FINISHES:
+            text = needs_level("finishing a channel", FINISHES)
+            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+        await finishing.mark(self._catalog, record)
+
+    async def _apply_or_undo(self, request: ChangeChannel) -> VchannelRecord:
+        """Apply a change, but take a growth back if a finish has reached the log first [C1803]."""
+        try:
+            return await self._apply(request)
+        except Refused as error:
+            if error.refusal.reason != FINISHED:
+                raise
+            record = await self._subject_of(request)
+            if record.partitions > 1 or not record.growing_to:
+                raise
+            await self._partitions.delete(record)
+            await self._catalog.change(
+                record.name,
+                lambda before: replace(
+                    _still(record, before, record.policy_version),
+                    growing_to=0,
+                    may_be_finished=True,
+                ),
+            )
+            if (request.partitions or 1) > 1:
+                raise
+        return await self._apply(request)
+
     async def align(self, request: AlignTicks) -> Done:
         """Let the replicas of a channel that has grown go on [C1702]. Raises: Refused, Unavailable."""
         parts = await self._all_partitions(request.name, request.vcid)
@@ -195,7 +242,10 @@ class Changes:
         """
         async with self._turns.setdefault(request.name, asyncio.Lock()):
             parts = await self._all_partitions(request.name, request.vcid)
-            await promote_partitions(self._owners, parts, None if request.force else request.ends)
+            if request.finish:
+                await self._mark_finish(parts[0])
+            ends = None if request.force else request.ends
+            await promote_partitions(self._owners, parts, ends, finish=request.finish)
             return await self._change_source(parts[0], without_source)
 
     async def revert(self, request: RevertMirror) -> VchannelRecord:
@@ -387,6 +437,8 @@ class Changes:
             text = f"channel {record.name!r} has {counted(record.partitions, 'partition')}; the number can only be increased"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         least = max(record.partitions, record.growing_to)
+        if count > least == 1:
+            await finishing.check_unfinished(self._owners, [record], "cannot get more partitions")
         if count > least and not request.force and await ordered_in(self._owners, record):
             parts = await self._in_order(record, record.partitions)
             await check_idle(self._owners, parts, await find_level(self._records))

@@ -21,6 +21,7 @@ from woodpecker.streaming.coordinator.changing import (
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
 from woodpecker.streaming.coordinator.deleting import Deletions
+from woodpecker.streaming.coordinator.finishing import FinishGate
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.modes import Modes
 from woodpecker.streaming.coordinator.owners import Owners
@@ -64,6 +65,7 @@ from woodpecker.streaming.requests import (
 )
 from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore, RestoreBegun
 from woodpecker.streaming.requests.existing import check_existing
+from woodpecker.streaming.requests.finishing import FinishChannel
 from woodpecker.streaming.requests.keys import AgreeOnKeys
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 
@@ -395,6 +397,10 @@ class ChannelManager:
     async def align_ticks(self, request: AlignTicks) -> Done:
         """Make the ticks of a channel's logs agree. Raises: as ``Changes.align``."""
         return await self._changes.align(request)
+
+    async def finish(self, gate: FinishGate, request: FinishChannel) -> Done:
+        """Close a channel to further messages. The request is safe to repeat."""
+        return await self._changes.finish(gate, request)
 
     async def agree_on_keys(self, request: AgreeOnKeys) -> Done:
         """Keep every key of a channel in its own partition. Raises: as ``Changes.agree_on_keys``."""

@@ -31,7 +31,11 @@ def check_same_source(before: Attributes, after: Attributes) -> None:
 
 
 async def promote_partitions(
-    owners: Owners, partitions: Sequence[VchannelRecord], ends: Sequence[int] | None
+    owners: Owners,
+    partitions: Sequence[VchannelRecord],
+    ends: Sequence[int] | None,
+    *,
+    finish: bool = False,
 ) -> None:
     """Make partitions writable, provided that they end at ``ends`` if that is given [C192].
 
@@ -47,6 +51,7 @@ async def promote_partitions(
             pchannel=pchannel,
             vcids=[partitions[at].vcid for at in numbers],
             ends=() if ends is None else [ends[at] for at in numbers],
+            finish=finish,
         )
         for pchannel, numbers in _by_log(owners, partitions).items()
     ]

@@ -42,6 +42,7 @@ from woodpecker.streaming.metadata.store import Stored
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
+from woodpecker.streaming.requests.finishing import FinishChannel
 from woodpecker.streaming.requests.keys import AgreeOnKeys
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 from woodpecker.streaming.requests.modes import CheckMode
@@ -144,6 +145,7 @@ class CoordinatorTerm:
             requests.DeleteChannel: self.erasures.delete,
             requests.ScopeSubscription: self.channels.scope,
             requests.AlignTicks: self.channels.align_ticks,
+            FinishChannel: partial(self.channels.finish, self.broadcasts.gate),
             AgreeOnKeys: self.channels.agree_on_keys,
             CheckMode: self.channels.modes.check,
             BeginRestore: self.channels.begin_restore,

@@ -158,6 +158,8 @@ class VchannelRecord:
     first_partitions: int = 0
     # Unless it is 0, partitions may lack the cut for this number, which must be finished [C960].
     growing_to: int = 0
+    # A finish was asked for, so broadcasts and growths must first ask the leader [C1805].
+    may_be_finished: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

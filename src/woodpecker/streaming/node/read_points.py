@@ -84,6 +84,9 @@ def _erased_end(leader: PchannelLeader, vcid: int) -> Position | None:
 async def _unproven(leader: PchannelLeader, request: GetReadPoint) -> ReadPoint:
     vcid = request.vcid
     counts = await count_messages(leader, vcid) if request.with_counts else None
+    if is_finished := vcid in leader.sequencer.fold.finished:
+        # The record may still be on its way [C6].
+        await leader.settled()
     channel = await channel_of(leader, vcid)
     position = leader.position
     stable = await stable_position(leader, vcid)
@@ -107,4 +110,5 @@ async def _unproven(leader: PchannelLeader, request: GetReadPoint) -> ReadPoint:
         originals=leader.history.originals_of(vcid),
         cuts=[cut for cut in fold.growths.of(vcid) if cut.seq < position.seq],
         counts=counts,
+        is_finished=is_finished,
     )

@@ -54,6 +54,10 @@ class Serving(Protocol):
     earliest: int  # the log's first seq, as far as the leader knows; channels may begin earlier
 
     @property
+    def proof_age_ms(self) -> int:
+        """The time since this leader was last known to own the log."""
+
+    @property
     def position(self) -> Position:
         """The position below which everything is acknowledged."""
 

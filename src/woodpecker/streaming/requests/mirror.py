@@ -169,13 +169,15 @@ class ListCopiedGroups(Request[CopiedGroups]):
 class PromoteMirror(Request[Channel]):
     """Makes a topic writable, provided that its partitions end at ``ends`` [C192].
 
-    With ``force``, they are promoted wherever they end.
+    With ``force``, they are promoted wherever they end. With ``finish``, the topic is finished in the
+    same step, as its source is.
     """
 
     name: str
     vcid: int
     ends: Sequence[int] = ()
     force: bool = False
+    finish: bool = False
 
 
 @declare(Service.MANAGER, needs=Callers.MEMBERS)
@@ -187,6 +189,7 @@ class PromotePartitions(Request[Done]):
     vcids: Sequence[int] = ()
     ends: Sequence[int] = ()
     dry_run: bool = False
+    finish: bool = False
 
 
 @declare(Service.COORDINATOR, needs=Action.CONFIGURE, channel="name", audit="revert mirror")

@@ -64,6 +64,7 @@ class ReadPoint:
     originals: dict[int, int] = field(default_factory=dict)
     cuts: Sequence[GrowthCut] = ()  # those before ``position``
     counts: MessageCounts | None = None  # only if they were asked for
+    is_finished: bool = False  # it takes no more messages
 
 
 @declare(Service.HANDLER, needs=Action.SEE)

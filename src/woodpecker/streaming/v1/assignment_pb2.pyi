@@ -17,6 +17,18 @@ class AgreeOnKeysRequest(_message.Message):
     partitions: int
     def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., partitions: _Optional[int] = ...) -> None: ...
 
+class FinishChannelRequest(_message.Message):
+    __slots__ = ("name", "vcid", "unchanged_since", "origin")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    UNCHANGED_SINCE_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    vcid: int
+    unchanged_since: _values_pb2.Position
+    origin: _values_pb2.PartitionId
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., unchanged_since: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., origin: _Optional[_Union[_values_pb2.PartitionId, _Mapping]] = ...) -> None: ...
+
 class DiscoverUp(_message.Message):
     __slots__ = ("discover_hello", "report", "close", "required")
     DISCOVER_HELLO_FIELD_NUMBER: _ClassVar[int]

@@ -360,7 +360,7 @@ class ConsumeReady(_message.Message):
     def __init__(self, term: _Optional[int] = ...) -> None: ...
 
 class Subscribe(_message.Message):
-    __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls", "joins", "needs_tombstones_from", "takes_stored", "inspects")
+    __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls", "joins", "needs_tombstones_from", "takes_stored", "inspects", "outlasts_finish")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -375,6 +375,7 @@ class Subscribe(_message.Message):
     NEEDS_TOMBSTONES_FROM_FIELD_NUMBER: _ClassVar[int]
     TAKES_STORED_FIELD_NUMBER: _ClassVar[int]
     INSPECTS_FIELD_NUMBER: _ClassVar[int]
+    OUTLASTS_FINISH_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     vcid: int
     start: _values_pb2.Start
@@ -389,7 +390,8 @@ class Subscribe(_message.Message):
     needs_tombstones_from: _values_pb2.Position
     takes_stored: bool
     inspects: bool
-    def __init__(self, consumer: _Optional[int] = ..., vcid: _Optional[int] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., stop: _Optional[_Union[_values_pb2.Stop, _Mapping]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., credit_bytes: _Optional[int] = ..., ticks: bool = ..., unpacks: bool = ..., unpacks_lazily: bool = ..., marks_nulls: bool = ..., joins: bool = ..., needs_tombstones_from: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., takes_stored: bool = ..., inspects: bool = ...) -> None: ...
+    outlasts_finish: bool
+    def __init__(self, consumer: _Optional[int] = ..., vcid: _Optional[int] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., stop: _Optional[_Union[_values_pb2.Stop, _Mapping]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., credit_bytes: _Optional[int] = ..., ticks: bool = ..., unpacks: bool = ..., unpacks_lazily: bool = ..., marks_nulls: bool = ..., joins: bool = ..., needs_tombstones_from: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., takes_stored: bool = ..., inspects: bool = ..., outlasts_finish: bool = ...) -> None: ...
 
 class Unsubscribe(_message.Message):
     __slots__ = ("consumer",)
@@ -460,24 +462,28 @@ class Data(_message.Message):
     def __init__(self, consumer: _Optional[int] = ..., seqs: _Optional[_Iterable[int]] = ..., ticks: _Optional[_Iterable[int]] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., low: _Optional[int] = ..., term: _Optional[int] = ..., ephemeral: bool = ..., cost_bytes: _Optional[int] = ..., packed: bool = ..., offset: _Optional[int] = ..., more: bool = ..., unpacked: bool = ...) -> None: ...
 
 class Progress(_message.Message):
-    __slots__ = ("position", "tick", "proof_age_ms", "consumers")
+    __slots__ = ("position", "tick", "proof_age_ms", "consumers", "is_finished")
     POSITION_FIELD_NUMBER: _ClassVar[int]
     TICK_FIELD_NUMBER: _ClassVar[int]
     PROOF_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     CONSUMERS_FIELD_NUMBER: _ClassVar[int]
+    IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
     position: _values_pb2.Position
     tick: int
     proof_age_ms: int
     consumers: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tick: _Optional[int] = ..., proof_age_ms: _Optional[int] = ..., consumers: _Optional[_Iterable[int]] = ...) -> None: ...
+    is_finished: bool
+    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tick: _Optional[int] = ..., proof_age_ms: _Optional[int] = ..., consumers: _Optional[_Iterable[int]] = ..., is_finished: bool = ...) -> None: ...
 
 class ConsumerEnded(_message.Message):
-    __slots__ = ("consumer", "position")
+    __slots__ = ("consumer", "position", "is_finished")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
+    IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     position: _values_pb2.Position
-    def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
+    is_finished: bool
+    def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., is_finished: bool = ...) -> None: ...
 
 class ConsumerRefused(_message.Message):
     __slots__ = ("consumer", "refusal")
@@ -508,12 +514,13 @@ class WorkUp(_message.Message):
     def __init__(self, work_hello: _Optional[_Union[_work_pb2.WorkHello, _Mapping]] = ..., join: _Optional[_Union[_work_pb2.Join, _Mapping]] = ..., demand: _Optional[_Union[_work_pb2.Demand, _Mapping]] = ..., settle: _Optional[_Union[_work_pb2.Settle, _Mapping]] = ..., leave: _Optional[_Union[_work_pb2.Leave, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., running: _Optional[_Union[_work_pb2.Running, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class WorkDown(_message.Message):
-    __slots__ = ("work_ready", "joined", "jobs", "settled", "worker_ended", "moved", "close", "closed", "running_noted", "required")
+    __slots__ = ("work_ready", "joined", "jobs", "settled", "worker_ended", "drained", "moved", "close", "closed", "running_noted", "required")
     WORK_READY_FIELD_NUMBER: _ClassVar[int]
     JOINED_FIELD_NUMBER: _ClassVar[int]
     JOBS_FIELD_NUMBER: _ClassVar[int]
     SETTLED_FIELD_NUMBER: _ClassVar[int]
     WORKER_ENDED_FIELD_NUMBER: _ClassVar[int]
+    DRAINED_FIELD_NUMBER: _ClassVar[int]
     MOVED_FIELD_NUMBER: _ClassVar[int]
     CLOSE_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
@@ -524,12 +531,13 @@ class WorkDown(_message.Message):
     jobs: _work_pb2.Jobs
     settled: _work_pb2.Settled
     worker_ended: _work_pb2.WorkerEnded
+    drained: _work_pb2.Drained
     moved: Moved
     close: _values_pb2.Close
     closed: Closed
     running_noted: _work_pb2.RunningNoted
     required: bool
-    def __init__(self, work_ready: _Optional[_Union[_work_pb2.WorkReady, _Mapping]] = ..., joined: _Optional[_Union[_work_pb2.Joined, _Mapping]] = ..., jobs: _Optional[_Union[_work_pb2.Jobs, _Mapping]] = ..., settled: _Optional[_Union[_work_pb2.Settled, _Mapping]] = ..., worker_ended: _Optional[_Union[_work_pb2.WorkerEnded, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., running_noted: _Optional[_Union[_work_pb2.RunningNoted, _Mapping]] = ..., required: bool = ...) -> None: ...
+    def __init__(self, work_ready: _Optional[_Union[_work_pb2.WorkReady, _Mapping]] = ..., joined: _Optional[_Union[_work_pb2.Joined, _Mapping]] = ..., jobs: _Optional[_Union[_work_pb2.Jobs, _Mapping]] = ..., settled: _Optional[_Union[_work_pb2.Settled, _Mapping]] = ..., worker_ended: _Optional[_Union[_work_pb2.WorkerEnded, _Mapping]] = ..., drained: _Optional[_Union[_work_pb2.Drained, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., running_noted: _Optional[_Union[_work_pb2.RunningNoted, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class GetReadPointRequest(_message.Message):
     __slots__ = ("pchannel", "vcid", "with_counts")
@@ -552,7 +560,7 @@ class MessageCounts(_message.Message):
     def __init__(self, messages: _Optional[int] = ..., offsets: _Optional[int] = ..., recent: _Optional[int] = ...) -> None: ...
 
 class ReadPoint(_message.Message):
-    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end", "clean_end", "erased_end", "originals", "cuts", "counts")
+    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end", "clean_end", "erased_end", "originals", "cuts", "counts", "is_finished")
     class OriginalsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -573,6 +581,7 @@ class ReadPoint(_message.Message):
     ORIGINALS_FIELD_NUMBER: _ClassVar[int]
     CUTS_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
+    IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
     position: _values_pb2.Position
     read_bytes: int
     own_bytes: int
@@ -586,7 +595,8 @@ class ReadPoint(_message.Message):
     originals: _containers.ScalarMap[int, int]
     cuts: _containers.RepeatedCompositeFieldContainer[_values_pb2.GrowthCut]
     counts: MessageCounts
-    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., erased_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ..., counts: _Optional[_Union[MessageCounts, _Mapping]] = ...) -> None: ...
+    is_finished: bool
+    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., erased_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ..., counts: _Optional[_Union[MessageCounts, _Mapping]] = ..., is_finished: bool = ...) -> None: ...
 
 class GetReadPointsRequest(_message.Message):
     __slots__ = ("partitions",)

@@ -140,28 +140,32 @@ class CopiedGroups(_message.Message):
     def __init__(self, homes: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[CopiedGroup, _Mapping]]] = ...) -> None: ...
 
 class PromoteMirrorRequest(_message.Message):
-    __slots__ = ("name", "vcid", "ends", "force")
+    __slots__ = ("name", "vcid", "ends", "force", "finish")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     ENDS_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    FINISH_FIELD_NUMBER: _ClassVar[int]
     name: str
     vcid: int
     ends: _containers.RepeatedScalarFieldContainer[int]
     force: bool
-    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., ends: _Optional[_Iterable[int]] = ..., force: bool = ...) -> None: ...
+    finish: bool
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., ends: _Optional[_Iterable[int]] = ..., force: bool = ..., finish: bool = ...) -> None: ...
 
 class PromotePartitionsRequest(_message.Message):
-    __slots__ = ("pchannel", "vcids", "ends", "dry_run")
+    __slots__ = ("pchannel", "vcids", "ends", "dry_run", "finish")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCIDS_FIELD_NUMBER: _ClassVar[int]
     ENDS_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    FINISH_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcids: _containers.RepeatedScalarFieldContainer[int]
     ends: _containers.RepeatedScalarFieldContainer[int]
     dry_run: bool
-    def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., ends: _Optional[_Iterable[int]] = ..., dry_run: bool = ...) -> None: ...
+    finish: bool
+    def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., ends: _Optional[_Iterable[int]] = ..., dry_run: bool = ..., finish: bool = ...) -> None: ...
 
 class RevertMirrorRequest(_message.Message):
     __slots__ = ("name", "vcid", "partitions", "servers", "topic_id", "dry_run")

@@ -198,6 +198,12 @@ class Leave(_message.Message):
     worker: int
     def __init__(self, worker: _Optional[int] = ...) -> None: ...
 
+class Drained(_message.Message):
+    __slots__ = ("worker",)
+    WORKER_FIELD_NUMBER: _ClassVar[int]
+    worker: int
+    def __init__(self, worker: _Optional[int] = ...) -> None: ...
+
 class WorkerEnded(_message.Message):
     __slots__ = ("worker", "refusal")
     WORKER_FIELD_NUMBER: _ClassVar[int]

@@ -79,6 +79,10 @@ class Topic(Protocol):
         ever lost if it was added after the table's first rows.
         """
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether no message will ever follow the ends that were last looked up."""
+
     async def ends(self) -> list[PartitionPosition]:
         """Return, for each partition that exists now, how far it can be read without waiting.
 

@@ -165,8 +165,8 @@ class _Attempt:
         poll_ms = min(options.commit_after_s * 100, MAX_POLL_MS)
         while True:
             next_ms = self._runtime.monotonic_ms() + poll_ms
-            await self._read_all()
-            is_early = self._due_ms is not None and (sink.is_late or options.once)
+            is_last = await self._read_all() or options.once
+            is_early = self._due_ms is not None and (sink.is_late or is_last)
             if (
                 is_early
                 or self._positions.has_jumped
@@ -174,7 +174,7 @@ class _Attempt:
                 or self._has_old_positions()
             ):
                 await self._commit()
-            if options.once:
+            if is_last:
                 return
             sink.is_late = False
             wake_ms = min(next_ms, self._due_ms or next_ms)
@@ -259,11 +259,12 @@ class _Attempt:
 
     # --- reading ---
 
-    async def _read_all(self) -> None:
-        """Read each partition up to its present end."""
+    async def _read_all(self) -> bool:
+        """Read each partition up to its present end. Return whether the channel ends there for good."""
         positions = self._positions
         try:
             ends = self._sink.until or await self._topic.ends()
+            is_complete = self._topic.is_complete
             if self._options.once:
                 self._sink.until = ends
             await positions.add_partitions(len(ends), is_new_table=not self._base.places)
@@ -280,6 +281,7 @@ class _Attempt:
                 end = (await self._topic.ends())[partition]  # noqa: PLW2901  a restore moves it
                 await positions.get_past(partition, gap, end)
             positions.end_read(partition)
+        return is_complete
 
     async def _read(self, partition: int, end: PartitionPosition) -> WoodpeckerError | None:
         """Return the channel's error, if any. After the table's errors, no row may be committed."""

@@ -70,7 +70,7 @@ async def promote(
     async def make_writable(topic: Located) -> Promoted:
         assert topic.here is not None
         ends = [partition.offsets.copied for partition in topic.facts.partitions]
-        await link.mirrors.promote(topic.here, ends)
+        await link.mirrors.promote(topic.here, ends, finish=topic.facts.readers.is_finished)
         starts = [partition.offsets.start for partition in topic.facts.partitions]
         return Promoted(topic.here.name, ends, starts)
 

@@ -19,6 +19,7 @@ from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.mirror.source import (
     HAS_BROADCAST_KEYS,
+    IS_FINISHED,
     SAVED_REPLICAS,
     UNFINISHED_SUBSCRIPTIONS,
 )
@@ -129,7 +130,7 @@ class Source:
 
     async def native_readers(self, name: str) -> ReaderFacts:
         """Return a topic's replicas and subscriptions. Kafka ignores keys that it does not know."""
-        keys = [SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS, HAS_BROADCAST_KEYS]
+        keys = [SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS, HAS_BROADCAST_KEYS, IS_FINISHED]
         asked = topics_api.AskedResource(
             resource_type=TOPIC, resource_name=name, configuration_keys=keys
         )
@@ -141,6 +142,7 @@ class Source:
             saved_there=[(replica, partition) for replica, partition in replicas],
             unfinished=int(values.get(UNFINISHED_SUBSCRIPTIONS) or 0),
             has_broadcast_keys=values.get(HAS_BROADCAST_KEYS) == "true",
+            is_finished=values.get(IS_FINISHED) == "true",
         )
 
     # --- partitions that have one leader ---

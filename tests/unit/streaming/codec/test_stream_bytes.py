@@ -126,6 +126,7 @@ COLUMNS = [
     *redrive_samples.COLUMNS,
     *owner_samples.COLUMNS,
     *condition_samples.GUARD_COLUMNS,
+    *condition_samples.FINISH_COLUMNS,
 ]
 
 

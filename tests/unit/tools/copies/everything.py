@@ -51,6 +51,8 @@ async def fill(service):
     await native.create_channel("b", protected=True, attributes={"team": "shop"})
     await native.create_channel("own", own_log=True, mode="object")
     await _database(native)
+    await send(finished := await native.create_channel("finished"), "last")
+    await finished.finish()
     owned = ReplicaRef(channel="rows", name="state")
     keeper = await service._coordinator.leadership.replicas.keeper(owned, creates=False)
     await keeper.register(KeepOptions(), Standing(caller="ann", manages=True))

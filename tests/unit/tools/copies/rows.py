@@ -163,6 +163,7 @@ _IN_EVERY_COPY = {
     "Fold.mirrored_groups": lambda *_: True,
 }
 _IN_ANOTHER_LOG = {
+    "Fold.finished": lambda *_: True,
     "Fold.policies": _policy,
     "Fold.share_groups": _share_group,
     "BroadcastKey.id": lambda *_: True,

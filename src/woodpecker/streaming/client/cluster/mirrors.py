@@ -113,16 +113,19 @@ class Mirrors:
             raise NotFound(f"topic {topic.name!r} was deleted")
         return [found[name] for name in names]
 
-    async def promote(self, topic: Channel, ends: Sequence[int] | None) -> Channel:
+    async def promote(
+        self, topic: Channel, ends: Sequence[int] | None, *, finish: bool = False
+    ) -> Channel:
         """Make a topic writable if its partitions end at ``ends``, or in any case with None.
 
         Repeating it finishes an interrupted promotion. Promoted partitions are not checked again.
+        With ``finish``, the topic becomes a finished channel instead of a writable one.
 
         Raises:
             Conflict: a partition ends elsewhere, or the number of partitions differs.
         """
         request = PromoteMirror(
-            name=topic.name, vcid=topic.vcid, ends=ends or (), force=ends is None
+            name=topic.name, vcid=topic.vcid, ends=ends or (), force=ends is None, finish=finish
         )
         return await ask_coordinator(self._env, request, f"promote {topic.name!r}", changes=True)
 

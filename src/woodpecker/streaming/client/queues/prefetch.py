@@ -134,6 +134,11 @@ class Prefetcher:
         # A waiting task may need new credit for what it has just lost.
         self._filled.wake()
 
+    def stop(self) -> None:
+        """Take no more messages, because the channel is finished and all its jobs are done."""
+        self.is_stopped = True
+        self.withdraw()
+
     def fail(self, error: WoodpeckerError) -> None:
         """Deliver nothing more, and let the other partitions' workers hand their messages back."""
         if self.error is None:

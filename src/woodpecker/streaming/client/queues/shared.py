@@ -69,7 +69,8 @@ class SharedSubscription:
 
     Iterating waits without a time limit, both for messages and for a leader. A cancellation loses
     nothing. Any number of tasks of one event loop may iterate and acknowledge. Iterating and all
-    methods can raise the errors below.
+    methods can raise the errors below. Once all jobs of a finished channel are done, by whichever
+    worker, the subscription stops as after ``stop``.
 
     Attributes:
         name: The name of the subscription.
@@ -321,7 +322,7 @@ class SharedSubscription:
 
     @property
     def is_stopped(self) -> bool:
-        """Whether ``stop`` has been called."""
+        """Whether ``stop`` has been called, or the last job of a finished channel is done."""
         return self._buffer.is_stopped
 
     # --- taking messages ---

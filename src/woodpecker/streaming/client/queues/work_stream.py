@@ -16,6 +16,7 @@ from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.work_frames import (
+    Drained,
     Jobs,
     Joined,
     Leave,
@@ -102,7 +103,7 @@ class WorkLane(ReceivingLane[Worker, WorkUp, WorkDown]):
         return due
 
     def _take(self, frame: WorkDown, entry: MapEntry) -> None:
-        if not isinstance(frame, Jobs | Settled | Joined | RunningNoted | WorkerEnded):
+        if not isinstance(frame, Jobs | Settled | Joined | RunningNoted | Drained | WorkerEnded):
             raise Refused(moved(entry))
         worker = self._readers.get(frame.worker)
         if worker is None or not worker.is_on:
@@ -114,6 +115,8 @@ class WorkLane(ReceivingLane[Worker, WorkUp, WorkDown]):
                 worker.on_settled(frame.number)
             case RunningNoted():
                 worker.on_noted()
+            case Drained():
+                worker.receiver.stop()
             case Joined():
                 self._route.worked()
                 worker.on_joined(frame)

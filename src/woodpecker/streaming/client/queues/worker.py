@@ -119,6 +119,9 @@ class Receiver(Protocol):
     def forget(self, worker: Worker) -> None:
         """Release the worker's messages that the program has not taken. Their locks are lost."""
 
+    def stop(self) -> None:
+        """Take no more messages, because the channel is finished and all its jobs are done."""
+
     def fail(self, error: WoodpeckerError) -> None:
         """Stop, because a worker has ended with this error."""
 

@@ -70,6 +70,7 @@ class Reached:
 
     def __init__(self) -> None:
         self._waiting = 0
+        self._is_finished = False
         self._reached: dict[int, Boundary] = {}
         self._error: WoodpeckerError | None = None
         self._changed = asyncio.Event()
@@ -90,6 +91,11 @@ class Reached:
     def position(self, partition: int) -> Boundary:
         """Return how far a partition has come that a wait has covered."""
         return self._reached[partition]
+
+    def finish(self) -> None:
+        """Let all waits succeed, because the program has handled all of a finished channel."""
+        self._is_finished = True
+        self._changed.set()
 
     def end(self, error: WoodpeckerError) -> None:
         """Fail all present and later waits, because the reader has ended."""
@@ -118,4 +124,6 @@ class Reached:
     def _has_reached(self, partition: int, point: Boundary) -> bool:
         if self._error is not None:
             raise copy(self._error)
-        return partition in self._reached and self._reached[partition] >= point
+        return partition in self._reached and (
+            self._is_finished or self._reached[partition] >= point
+        )

@@ -152,7 +152,7 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
             case Grown():
                 consumer.cuts = frame.cuts
             case ConsumerEnded():
-                consumer.end(None)
+                consumer.on_ended(frame)
             case ConsumerRefused():
                 self._on_refused(consumer, frame.refusal, entry)
 

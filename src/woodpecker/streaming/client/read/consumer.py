@@ -33,7 +33,7 @@ from woodpecker.streaming.core.values import (
     Where,
     boundary_in,
 )
-from woodpecker.streaming.frames import Credit, Data, Progress, Started, Subscribe
+from woodpecker.streaming.frames import ConsumerEnded, Credit, Data, Progress, Started, Subscribe
 from woodpecker.streaming.unpacking import Unpacker, spread
 
 FRAME_BYTES = 256  # what a frame costs that does not say
@@ -76,6 +76,7 @@ class Asked:
     is_strict: bool = False  # with ``whole``: rather fail than hand out a part
     needs_tombstones_from: Position | None = None  # as in ``Subscribe``
     inspects: bool = False  # as in ``Subscribe``
+    outlasts_finish: bool = False  # as in ``Subscribe``
     joins: Joins | None = None  # with ``whole``: what the partitions of a reader share
 
 
@@ -92,6 +93,7 @@ class Consumer:
         is_on: subscribed on the present stream. has_started: and the owner has said where it begins.
         may_have_gap: messages from the tick at which it starts may have been removed.
         error: why it has ended. is_over: the end bound is reached, or there is an error.
+        is_finished: the channel is finished, and its last message has come here.
         window_bytes: its whole credit. That is ``share_bytes``, or with a loan up to ``wanted_bytes``.
         blocked_part: the part of a large batch that the last ``take`` had no room for [C1220].
     """
@@ -110,7 +112,7 @@ class Consumer:
         self.origin = asked.origin
         self.cuts: Cuts = ()
         self.is_on = self.has_started = False
-        self.is_over = self.may_have_gap = False
+        self.is_over = self.is_finished = self.may_have_gap = False
         self.error: WoodpeckerError | None = None
         self.attempt = 0  # refusals since it began last
         self.wakeup = Wakeup()  # of whoever iterates
@@ -158,6 +160,7 @@ class Consumer:
             needs_tombstones_from=asked.needs_tombstones_from,
             takes_stored=True,
             inspects=asked.inspects,
+            outlasts_finish=asked.outlasts_finish,
         )
 
     def on_started(self, frame: Started) -> None:
@@ -238,6 +241,7 @@ class Consumer:
         if self.is_over:
             return
         reached = frame.position.before()
+        self.is_finished |= frame.is_finished
         if self.tail is None or self.tail < reached:
             self.tail = reached
         signal = None
@@ -245,6 +249,13 @@ class Consumer:
             signal, self.signalled = TickSignal(frame.tick), frame.tick
             signal.position = max(reached, self.next or reached).of(self.origin)
         self._reach(reached, signal)
+
+    def on_ended(self, frame: ConsumerEnded) -> None:
+        """The leader has sent all that was asked for, or all that a finished channel has."""
+        if frame.is_finished and not self.is_over:
+            self.is_finished = True
+            self._reach(frame.position.before())
+        self.end(None)
 
     def _reach(self, position: Boundary, signal: TickSignal | None = None) -> None:
         if self.next is None or self.next < position:
@@ -398,6 +409,11 @@ class Consumer:
     def is_exhausted(self) -> bool:
         """Whether nothing more will come, and all that came was taken."""
         return self.is_over and not self._queue
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether its channel is finished, and all of it was taken."""
+        return self.is_finished and not self._queue
 
     def take_position(self) -> Boundary | None:
         """A position that is reached with no messages before it, if that is what comes next."""

@@ -256,6 +256,8 @@ class ChannelDeliveries:
                 self._begin_delivery()
             self._finish_delivery()
             if (first := await self._next()) is None:
+                if self._parts[0].consumer.is_finished:
+                    self._reached.finish()
                 return None
             found = self._gathering.after(first, self._poll) if gathers else [first]
             for number, delivery in found:
@@ -560,9 +562,9 @@ class _Reader[T](Closing):
 class Consumption[Item: Message | TickSignal](_Reader[Item]):
     """An async iterator over the messages of a channel, as returned by ``Channel.consume``.
 
-    It waits without a time limit, both for messages and for the channel to have a leader. Only one
-    task at a time may iterate. A cancellation loses nothing, and you can continue with the same
-    iterator.
+    It waits without a time limit, both for messages and for the channel to have a leader, and ends
+    after the last message of a finished channel. Only one task at a time may iterate. A cancellation
+    loses nothing, and you can continue with the same iterator.
 
     Its resources are released when you drop it. ``aclose`` or ``async with`` releases them at once.
 

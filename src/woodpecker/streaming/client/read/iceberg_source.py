@@ -53,6 +53,11 @@ class ChannelTopic:
     def created_tick(self) -> int:
         return self._points[self._layout.first.vcid].created_tick
 
+    @property
+    def is_complete(self) -> bool:
+        point = self._points.get(self._layout.first.vcid)
+        return point is not None and point.is_finished and point.stable is None
+
     def tombstones_end(self, partition: int) -> tuple[int, int]:
         point = self._points.get(self._layout.partitions[partition].vcid)
         end = Position(0) if point is None else point.tombstones_end or Position(0)

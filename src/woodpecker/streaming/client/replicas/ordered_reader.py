@@ -73,7 +73,7 @@ def open_partition(
         vcid=info.vcid, channel=info.name, origin=origin_of(info),
         start=start, stop=stop, where=ANYTHING,
         ticks=ticks, whole=True, is_strict=True,
-        needs_tombstones_from=needs_tombstones_from, joins=joins,
+        needs_tombstones_from=needs_tombstones_from, joins=joins, outlasts_finish=True,
     )  # fmt: skip
     return Deliveries(lanes.consume(info.pchannel, has_end=stop != NO_STOP), asked, None)
 
@@ -311,6 +311,12 @@ class OrderedReader:
             part.wanted = point
             part.deliveries.ask_progress()
         return False
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether the channel is finished, and ``next`` has returned its last message."""
+        part = self._parts[0]
+        return part.deliveries.consumer.is_drained and part.end is None
 
     def created_tick(self, number: int) -> int:
         """Return that of a partition, or 0 if its leader has not told it yet."""

@@ -96,6 +96,7 @@ class ChannelReplica(BaseReplica):
         self._reporter = lanes.reporter = lanes.reporter or Reporter(env)
         self._may_save = self._why_no_saving() is None
         self._phase = LOADING
+        self._is_finished = False
         self._fresh_ms = -math.inf  # when the last completed ``catch_up`` began
         self._settling: asyncio.Task[None] | None = None
         self._timer: asyncio.Task[None] | None = None
@@ -115,6 +116,11 @@ class ChannelReplica(BaseReplica):
     def bookmark(self) -> str:
         """A string with those boundaries, which every replica of the channel accepts."""
         return self._progress.bookmark()
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the channel is finished, and its last message has been applied."""
+        return self._is_finished
 
     async def open(self) -> Self:
         """Internal: load the newest snapshot, and apply the messages up to the end."""
@@ -191,6 +197,26 @@ class ChannelReplica(BaseReplica):
             ends = {at: point.position.before() for at, point in enumerate(points)}
             await self._reach(ends, "catch_up")
         self._fresh_ms = max(self._fresh_ms, began_ms)
+
+    async def wait_finished(self, *, timeout_s: float | None = None) -> None:
+        """Wait until the channel is finished, and its last message has been applied.
+
+        The replica stays usable afterwards, for example to take a last snapshot.
+
+        Args:
+            timeout_s: How long to wait. By default there is no limit.
+        Raises:
+            TimeoutError: ``timeout_s`` has passed. The replica stays usable.
+        """
+        _check_seconds("timeout_s", timeout_s)
+        self._check()
+        self._check_caller("wait_finished")
+        if self._options.until is not None:
+            raise InvalidRequest(f"{self!r} has stopped at until=, so it cannot reach the end")
+        async with asyncio.timeout(timeout_s):
+            while not self._is_finished:
+                await self._moved.wait()
+                self._check()
 
     async def transact(
         self, producer: Producer, keys: Reads, function: Decide, *, timeout_s: float | None = None
@@ -362,7 +388,7 @@ class ChannelReplica(BaseReplica):
     async def _keep_up(self) -> None:
         try:
             while (gap := await self._follow()) is not None:
-                self._fresh_ms = -math.inf
+                self._fresh_ms, self._is_finished = -math.inf, False
                 await self._progress.stop_reading()
                 await cancel_and_wait(self._settling)
                 self._enter(LOADING)
@@ -390,6 +416,7 @@ class ChannelReplica(BaseReplica):
                 async with self._state_lock:
                     await self._change_state(partial(self._apply, step))
             progress.finish(step)
+            self._is_finished = reader.is_drained
             if step.messages and self._may_save:
                 self._saver.note_applied(step.messages[0].tick)
                 self._consider_saving()

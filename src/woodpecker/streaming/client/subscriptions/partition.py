@@ -200,6 +200,7 @@ class PartitionSubscription:
             steps=True,
             subscription=self.name,
             joins=self._whole.joins,
+            outlasts_finish=True,
         )
         self._deliveries = Deliveries(self._lane, asked, None)
         self._deliveries.consumer.on_change = self._changed
@@ -242,6 +243,11 @@ class PartitionSubscription:
                 acks.done,
             )
         return None
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether the channel is finished, and ``poll`` has returned its last message."""
+        return self._opened[1].consumer.is_drained
 
     def note_handed_out(self, handout: Handout[Message], start: int) -> None:
         """Note at which index of a handout the next of the polled deliveries begins."""

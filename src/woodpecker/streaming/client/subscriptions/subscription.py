@@ -48,7 +48,8 @@ class Subscription:
     """An async iterator over the unacknowledged messages of a subscription.
 
     Use the result of ``Channel.subscribe`` in ``async with``. Messages that are delivered but not
-    acknowledged are delivered again to the next consumer.
+    acknowledged are delivered again to the next consumer. The iteration ends after the last message
+    of a finished channel, and you can still acknowledge then.
 
     Only one task may iterate, but any number may acknowledge. A cancellation loses nothing.
     Iterating raises the errors of ``Consumption``, and ``Fenced`` if another consumer has taken
@@ -250,7 +251,8 @@ class Subscription:
 
     async def __anext__(self) -> Message:
         while (message := self._take()) is None:
-            await self._fill(gathers=False)
+            if not await self._fill(gathers=False):
+                raise StopAsyncIteration
         return message
 
     def _take(self) -> Message | None:
@@ -260,17 +262,19 @@ class Subscription:
                 return message
         return None
 
-    async def _fill(self, *, gathers: bool = True) -> None:
-        """Wait until there is a message to take. With ``gathers``, add further deliveries."""
+    async def _fill(self, *, gathers: bool = True) -> bool:
+        """Wait for a message, or return False at the end. ``gathers`` adds further deliveries."""
         while True:
             for number in self._sources:
                 self._parts[number].check()
             # Another task may have filled it during the wait.
             if self._handout.left:
-                return
+                return True
             self._gathering.check()
             if (first := self._poll()) is not None:
                 break
+            if self._parts[0].is_drained:
+                return False
             await self._turns.wait()
         found = self._gathering.after(first, self._poll) if gathers else [first]
         handout = Handout(chain.from_iterable([delivery.messages for _, delivery in found]))
@@ -279,6 +283,7 @@ class Subscription:
             self._parts[number].note_handed_out(handout, start)
             start += len(delivery.messages)
         self._sources, self._handout = {number for number, _ in found}, handout
+        return True
 
     def _poll(self) -> Numbered | None:
         if self._error is not None:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
 from enum import Enum, auto
 from functools import partial
@@ -178,6 +178,13 @@ class Flush:
             self.future.set_exception(copy(self._error))
 
 
+def _awaited(queued: Iterable[Draft]) -> list[Draft]:
+    """Leave out the messages of aborted transactions, whose callers know that they are lost."""
+    drafts = list(queued)
+    aborted = {draft.txn for draft in drafts if draft.abort}
+    return [draft for draft in drafts if draft.abort or draft.txn not in aborted]
+
+
 def _part_of(draft: Draft, calls: list[Waiter], numbers: Sequence[int]) -> Draft:
     """Return a draft with only those of a draft's calls that have these indexes."""
     part = Draft(
@@ -341,7 +348,9 @@ class ProducerSession:
 
     async def flush(self, *others: ProducerSession) -> None:
         """Wait for all drafts that these sessions have queued. Raises: the first error among them."""
-        drafts = [draft for session in (self, *others) for draft in session.window.drafts()]
+        drafts = [
+            draft for session in (self, *others) for draft in _awaited(session.window.drafts())
+        ]
         if drafts:
             await Flush(drafts).future
 

@@ -46,6 +46,7 @@ class Action(StrEnum):
     CREATE = "create"
     DELETE = "delete"
     TRIM = "trim"
+    FINISH = "finish"
     MANAGE_REPLICAS = "save or delete the replicas of"
     ADD_PARTITIONS = "add partitions to"
     SEE_SETTINGS = "see the settings of"
@@ -90,6 +91,8 @@ NEEDS = {
     Action.CREATE: Need(Resource.TOPIC, Operation.CREATE, Right.MANAGE),
     Action.DELETE: Need(Resource.TOPIC, Operation.DELETE, Right.MANAGE),
     Action.TRIM: Need(Resource.TOPIC, Operation.DELETE, Right.MANAGE),
+    # It shuts out all other writers for good, which a mere writer must not be able to do.
+    Action.FINISH: Need(Resource.TOPIC, Operation.ALTER, Right.MANAGE),
     Action.MANAGE_REPLICAS: Need(Resource.TOPIC, Operation.DELETE, Right.SAVE),
     Action.ADD_PARTITIONS: Need(Resource.TOPIC, Operation.ALTER, Right.MANAGE),
     Action.SEE_SETTINGS: Need(Resource.TOPIC, Operation.DESCRIBE_CONFIGS),

@@ -36,6 +36,7 @@ class Found:
     mode: str = ""
     is_mirror: bool = False
     is_empty: bool = False
+    is_finished: bool = False
     divided_by: int = 0  # the number of its last cut
 
 
@@ -49,6 +50,7 @@ def found_in(pchannel: str, fold: Fold) -> Iterator[Found]:
             retention=retention,
             is_mirror=vcid in fold.mirrors,
             is_empty=vcid in fold.offsets and not fold.offsets[vcid].next,
+            is_finished=vcid in fold.finished,
             divided_by=growth.last_count(fold.growths.of(vcid)),
         )
 
@@ -135,9 +137,13 @@ def _is_hidden(part: VchannelRecord, records: Records, found: Found) -> bool:
 def _following_logs(
     topic: VchannelRecord, records: Records, found: Mapping[int, Found]
 ) -> VchannelRecord:
+    # A finished channel never grows, whatever partitions an interrupted attempt has left [C1803].
+    if is_finished := topic.vcid in found and found[topic.vcid].is_finished:
+        topic = replace(topic, may_be_finished=True)
     parts = [topic]
     while (
-        (part := records.get(partition_name(topic.name, len(parts))))
+        not is_finished
+        and (part := records.get(partition_name(topic.name, len(parts))))
         and part.topic == topic.name
         and part.vcid > topic.vcid
         and part.state is not Life.DELETED

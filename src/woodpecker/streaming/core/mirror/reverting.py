@@ -21,6 +21,8 @@ def judge_revert(fold: Fold, vcid: int) -> Revert | Refusal | None:
     # A partition that was added after the promotion has copied nothing.
     if end != fold.promotions.get(vcid, 0):
         text = f"{name!r} was written to after its promotion"
+    elif vcid in fold.finished:
+        text = f"{name!r} is finished"
     # Unlike Kafka's, the transaction of a native producer takes no offset until it commits.
     elif any(txn.vcid == vcid for txn in fold.open.values()):
         text = f"a transaction is open in {name!r}"

@@ -37,6 +37,7 @@ SAVED_REPLICAS = "woodpecker.saved.replicas"
 UNFINISHED_SUBSCRIPTIONS = "woodpecker.unfinished.subscriptions"
 # This one says whether a repeat of a broadcast would be recognized in the source, but not in a copy.
 HAS_BROADCAST_KEYS = "woodpecker.has.broadcast.keys"
+IS_FINISHED = "woodpecker.is.finished"
 
 ReplicaKey = tuple[str, int | None]
 """The name of a replica, and the one partition that it follows, or None if it follows all."""

@@ -6,8 +6,11 @@
   transaction may span channels, so it keeps its outcome, and the channel ends with its marker.
 - [C1802] The condition of a finish holds only if nothing was written beyond its boundary, and no
   transaction is open. It is judged in the step that sequences the record [C5].
-- [C1803] A log takes either a finish or a cut of a channel, whichever comes first.
+- [C1803] A log takes either a finish or a cut of a channel, whichever comes first. A growth that
+  meets a finish is undone before anybody has learned of its partitions.
 - [C1804] A reader is told of the end only once that is durable, and it has been sent all before it.
+- [C1805] A finish waits for the broadcasts that have begun for its channel, and marks the channel's
+  record first. A broadcast to a marked channel begins only if its leader says that it is not finished.
 """
 
 from collections.abc import Sequence

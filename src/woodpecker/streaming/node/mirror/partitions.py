@@ -27,6 +27,7 @@ from woodpecker.streaming.core.batch_meta import (
     Promote,
     Revert,
 )
+from woodpecker.streaming.core.features import FINISHES
 from woodpecker.streaming.core.mirror.health import decode
 from woodpecker.streaming.core.mirror.reverting import judge_revert
 from woodpecker.streaming.core.mirror.rules import (
@@ -38,6 +39,7 @@ from woodpecker.streaming.core.mirror.rules import (
 )
 from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.tables.finishes import Finish
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.write.admission import PRESSED_MS, SPARED_SHARE, ceded, gone
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
@@ -261,9 +263,16 @@ class PartitionRequests:
     async def _promote(self, request: PromotePartitions) -> Done:
         if not self._caller.is_member:
             raise members_only()
+        if request.finish:
+            await self._leader.require_level(FINISHES, "finishing a channel")
         self._check_held(request.vcids)
         ends = dict(zip(request.vcids, request.ends, strict=False))
         judged = {vcid: judge_promotion(self._fold, vcid, ends.get(vcid)) for vcid in request.vcids}
+        if request.finish and not request.dry_run:
+            # It precedes the promotion, so that the partition is never writable.
+            for vcid, record in judged.items():
+                if isinstance(record, Promote) and vcid not in self._fold.finished:
+                    self._leader.write_record(Finish(), vcid=vcid)
         return await self._write_all_or_none(judged, dry_run=request.dry_run)
 
     async def _revert(self, request: RevertPartitions) -> Done:

@@ -28,21 +28,18 @@ from woodpecker.streaming.core.queues.records import (
 from woodpecker.streaming.core.queues.spans import Range, Ranges, merged, overlapping
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
+from woodpecker.streaming.core.tables.finishes import Finish
 from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.queues.chunks import Chunk, Handout
 from woodpecker.streaming.node.queues.dispatch import dispatch
+from woodpecker.streaming.node.queues.draining import tell_if_drained
 from woodpecker.streaming.node.queues.leading import DelayedLoad, Leading, QueueLoad
 from woodpecker.streaming.node.queues.payloads import Payloads
 from woodpecker.streaming.node.queues.progress import ProgressWriter
 from woodpecker.streaming.node.queues.round_memory import RoundMemory
 from woodpecker.streaming.node.queues.source import STRETCH_BYTES, read_stretch, resolve_start
-from woodpecker.streaming.node.queues.starting import (
-    as_refusals,
-    check_change,
-    invalid,
-    overtaken,
-)
+from woodpecker.streaming.node.queues.starting import as_refusals, check_change, invalid, overtaken
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.sequencer import Answer
@@ -112,7 +109,7 @@ class Queue:
         self._paused_until_ms = 0
         self._is_scheduled = self._is_running = False
         self._durable_generation = -1
-        self._offsets = leader.sequencer.fold.offsets
+        self._offsets, self._ends = leader.sequencer.fold.offsets, leader.sequencer.fold.finished
         self._first = 0  # all below it was finished when ``_skip_removed`` last looked
         self._quota = Reader(self.wake, program=("queue", name))
         memory = around.budget.memory
@@ -367,11 +364,11 @@ class Queue:
                 if column.offset < self._stable_end():
                     self._payloads.show(batch)
                 self.wake()
-            elif self.state.credit:
+            elif self.state.credit or self.vcid in self._ends:
                 self.wake()
         elif isinstance(column.body, Delete):
             self.end(gone(self.vcid))
-        elif isinstance(column.body, Trim | Cut):
+        elif isinstance(column.body, Trim | Cut | Finish):
             self._drop_payloads()
             self.wake()
 
@@ -391,7 +388,7 @@ class Queue:
         self._is_scheduled = False
         self.run()
 
-    def run(self) -> None:
+    def run(self) -> None:  # noqa: PLR0912  every further call would cost each job
         """Deliver what can be delivered, write what has happened, and set the timer."""
         if self._is_running or self.ended is not None:
             self.wake()
@@ -418,6 +415,8 @@ class Queue:
             self._count_delayed(state.delayed.count)
         if state.due_ms < self._timer_ms:
             self._set_timer()
+        if self.vcid in self._ends and self._writer.is_idle:
+            tell_if_drained(self._leader, self.vcid, state, self._workers.values())
         if state.may_delay_progress:
             self._writer.write_soon()
         else:
@@ -573,8 +572,9 @@ class Queue:
             if record.generation == self.state.generation:
                 self.state.confirm(record)
                 has_rejected = has_rejected or bool(record.rejected)
-        # Only in an ordered queue do messages wait for a record to become durable.
-        if self.state.keys is not None or self.state.has_progress or not self._writer.is_idle:
+        # Only an ordered queue, and one of a finished channel, waits for a record to be durable.
+        waits = self.state.keys is not None or self.vcid in self._ends
+        if waits or self.state.has_progress or not self._writer.is_idle:
             self.wake()
         if has_rejected and self.ended is None:
             self._around.on_rejected(self)
@@ -623,6 +623,7 @@ class AttachedWorker:
         self.number = number
         self.on_messages = on_messages
         self.on_end = on_end
+        self.on_drained: Callable[[], None] | None = None  # as in ``draining.py``
         self.is_kafka = is_kafka
         self.credit = 0
         self.credit_bytes = 0

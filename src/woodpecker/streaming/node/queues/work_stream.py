@@ -198,6 +198,9 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
                 created_tick=created_tick,
             )
         )
+        seat.worker.on_drained = partial(self._outbox.put, work_frames.Drained(worker=seat.number))
+        if queue.vcid in self._leader.sequencer.fold.finished:
+            queue.wake()
 
     async def _leave(self, frame: work_frames.Leave) -> None:
         if (seat := self._seats.get(frame.worker)) is None:

@@ -30,16 +30,16 @@ from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
-from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.batch_meta import BatchMeta, Grow, TxnRecords
 from woodpecker.streaming.core.read.assembly import Delivery, without_content
 from woodpecker.streaming.core.read.isolation import Visibility
 from woodpecker.streaming.core.read.start import lacks_tombstone, out_of_range
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.values import ANYTHING, EndForm, Position, Stop
+from woodpecker.streaming.core.values import ANYTHING, EndForm, Position
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.outbox import Outbox
+from woodpecker.streaming.node.read import ends
 from woodpecker.streaming.node.read.channel_reader import ChannelReader
 from woodpecker.streaming.node.read.consumer_memory import ConsumerMemory
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, size_of
@@ -104,7 +104,7 @@ class ServedConsumer:
         self._owes_more = False
         # The first of the messages that were last put back.
         self._put_back_at = Position(-1)
-        self._stop = _stop_of(wish.stop, serving)
+        self._stop = ends.stop_of(wish.stop, serving)
         self._on_end = on_end
         self._credit = self._most_credit = wish.credit_bytes
         self._reader = ChannelReader(serving, wish.vcid, begin.read_from, begin.position)
@@ -139,6 +139,7 @@ class ServedConsumer:
         self._pending: Delivery[LogBatch] | None = None
         self._charged_bytes = 0  # to the quotas, for the held messages
         self.sent = 0
+        self._finished, self._has_told_finish = serving.sequencer.fold.finished, False
 
     def start(self) -> None:
         """Start in the tail buffer if possible, and otherwise in the archive or the log."""
@@ -220,8 +221,10 @@ class ServedConsumer:
         if position is None:
             return
         tick = signal if self._reader.is_at_tail else self._reader.last_tick
-        if self._is_past(position, tick):
+        if ends.is_past(self._stop, position, tick):
             self.end(frames.ConsumerEnded(consumer=self.number, position=position))
+        elif self.vcid in self._finished:
+            self._check_finish()
 
     def end(self, last: frames.ConsumeDown | None) -> None:
         """End the consumer with ``last`` as its final frame. Further calls do nothing."""
@@ -438,7 +441,9 @@ class ServedConsumer:
                 return
             # The filter, the end bound or compaction has left nothing of the rest.
             self._put(NO_MORE)
-        if self.has_stop and self._is_past(self._reader.assembly.next, self._reader.last_tick):
+        if self.has_stop and ends.is_past(
+            self._stop, self._reader.assembly.next, self._reader.last_tick
+        ):
             position = self._reader.assembly.next
             self.end(frames.ConsumerEnded(consumer=self.number, position=position))
         elif self._reader.assembly.is_gone:
@@ -449,14 +454,16 @@ class ServedConsumer:
             channel = self._serving.sequencer.fold.vchannels.get(self.vcid)
             if channel is not None and not self._reader.follows_start:
                 self.refuse(out_of_range(channel, first - 1, first))
+        elif self.vcid in self._finished:
+            self._check_finish()
 
-    def _is_past(self, position: Position, tick: int) -> bool:
-        match self._stop.form:
-            case EndForm.POSITION:
-                return (position.seq, position.index) >= (self._stop.value, self._stop.index)
-            case EndForm.TICK:
-                return tick >= self._stop.value - 1
-        return False
+    def _check_finish(self) -> None:
+        """Tell the client once it has been sent all of a finished channel [C1804]."""
+        if self._has_told_finish or self._pending is not None or not (at := self.progress()):
+            return
+        if last := ends.finish_frame(self._serving, self._wish, at, self.last_tick):
+            self._has_told_finish = True
+            (self._outbox.put if self._wish.outlasts_finish else self.end)(last)
 
     def _deliver(self, delivery: Delivery[LogBatch], source: Delivery[LogBatch]) -> None:
         if rates := self._serving.read_rates(self.vcid):
@@ -679,7 +686,7 @@ class ServedConsumer:
         position = self._reader.assembly.next
         takes_stored = self._wish.takes_stored and self._wish.where == ANYTHING
         entries = await self._reader.from_slices(
-            self._has_memory, _last_before(self._stop), self._most_credit if takes_stored else 0
+            self._has_memory, ends.last_before(self._stop), self._most_credit if takes_stored else 0
         )
         self._check_tombstones(position)
         for entry in entries:
@@ -777,20 +784,3 @@ def _size_of(delivery: Delivery[LogBatch]) -> int:
 
 def _emptied(delivery: Delivery[LogBatch]) -> Delivery[LogBatch]:
     return structs.replace(delivery, pieces=tuple(without_content(delivery.pieces)))
-
-
-def _stop_of(stop: Stop, serving: Serving) -> Stop:
-    """Return the end bound, with "tail" replaced by the current position of the tail."""
-    if stop.form is EndForm.TAIL:
-        return Stop(form=EndForm.POSITION, value=serving.sequencer.acked)
-    return stop
-
-
-def _last_before(stop: Stop) -> Wanted | None:
-    """Return the search for the archived block in which a consumer ends."""
-    match stop.form:
-        case EndForm.POSITION:
-            return Wanted(seq=stop.value if stop.index else stop.value - 1)
-        case EndForm.TICK:
-            return Wanted(tick=stop.value - 1)
-    return None

@@ -54,12 +54,14 @@ class ReaderFacts:
         saved_there, saved_here: The replicas that have snapshots in the source, and here.
         unfinished: How many subscriptions and queues have messages left in the source.
         has_broadcast_keys: Whether only the source would recognize the repeat of a broadcast.
+        is_finished: Whether the source takes no more messages, so that those readers end.
     """
 
     saved_there: Sequence[ReplicaKey] = ()
     saved_here: Sequence[ReplicaKey] = ()
     unfinished: int = 0
     has_broadcast_keys: bool = False
+    is_finished: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
