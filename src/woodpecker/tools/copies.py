@@ -309,7 +309,7 @@ _INTERNAL = (
             "BroadcastKey": "before",
             "Counters": "unfinished",
             "LayoutRecord": "attempts cancelled",
-            "RestoredLog": "channel vcid log_id term started_ms stage",
+            "RestoredLog": "channel vcid log_id term started_ms stage more_vcids",
             "ReplicaRecord": "retired saving pinned is_deleting is_adopting",
             "Fold": "open",
         },

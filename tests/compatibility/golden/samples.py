@@ -632,6 +632,9 @@ NEEDS = Needs(seq=120, low=85, objects={7: 4096, (1 << 63) - 1: 300})
 FORK = Fork(seq=90, last_term=3, next_term=125_000_000, offsets={1: 40, 7: 2})
 # Commit 0f8e5db7 added the originals of a restored channel.
 RESTORED_FORK = replace(FORK, originals={7: {2: 60, 5: 89}})
+# From feature level 12, restored channels share a log.
+SHARED_FORK = replace(FORK, originals={1: {3: 60}, 7: {2: 60}}, unrelated=(7,))
+SHARED_LOG = replace(RESTORED_LOG, channel="", more_vcids=5)
 PROOF = Tokens(tokens=(TOKEN, DIGEST))
 HEARTBEATS = Heartbeats(epoch=3, sent=17, asked=48, nonce=TOKEN)
 OWNER = Owner(replica="state", channel="rows", created_tick=1_700_000_000_000_000)
@@ -748,6 +751,14 @@ JSON = [
         file="stream-fork-originals.v1.json",
         make=lambda: encode_fork(RESTORED_FORK),
         value=RESTORED_FORK,
+    ),
+    Golden(
+        file="stream-fork-shared.v1.json", make=lambda: encode_fork(SHARED_FORK), value=SHARED_FORK
+    ),
+    Golden(
+        file="stream-restored-log-shared.v1.json",
+        make=lambda: stream_records.encode(SHARED_LOG, nonce="5" * 32),
+        value=SHARED_LOG,
     ),
     Golden(file="stream-fork.v1.json", make=lambda: encode_fork(FORK), value=FORK),
     Golden(

@@ -481,6 +481,7 @@ GRPC = {
         fixed(ConfigureShareGroup(pchannel="p0", group="g")),
     ),
     "PauseLog": (NO_USER, fixed(backup_requests.PauseLog(pchannel="p0"))),
+    "AdoptRestore": (NO_USER, fixed(backup_requests.AdoptRestore())),
     "BeginRestore": (NO_USER, fixed(backup_requests.BeginRestore(name="pay.new", partitions=1))),
     "RestoreGroup": (NO_USER, fixed(backup_requests.RestoreGroup(pchannel="p0", group="g"))),
     "RestoreShareGroup": (NO_USER, fixed(RESTORE_SHARE_GROUP)),

@@ -33,6 +33,7 @@ from woodpecker.streaming.core.values import (
 from woodpecker.streaming.core.write.condition_columns import Conditions
 from woodpecker.streaming.requests import Request, holds
 from woodpecker.streaming.requests.backup import (
+    AdoptRestore,
     BeginRestore,
     ConfirmedEnd,
     FinishRestore,
@@ -683,6 +684,16 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             settings=(("c", "d"),),
         ),
         requests.Done(),
+    ),
+    (
+        AdoptRestore(
+            topics=(
+                FinishRestore(
+                    name="a", request="restore-1", vcid=7, pchannel="p40000", partitions=2
+                ),
+            )
+        ),
+        _DONE,
     ),
     (
         FinishRestore(

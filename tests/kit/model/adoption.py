@@ -91,14 +91,63 @@ class AdoptionModel(Model[State]):
         return state._replace(restores=restores)
 
 
+class Shared(NamedTuple):
+    """``stored``: the records that are written, in the order of a coordinator that may stop."""
+
+    record: RestoredLog
+    stored: tuple[int, ...] = ()
+    active: frozenset[int] = frozenset()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedLogModel(Model[Shared]):
+    """Three topics share a log, and a successor may finish any that has a record [C246]."""
+
+    decided: Callable[[RestoredLog, int, Stage], RestoredLog] = rules.decided
+    order: tuple[int, ...] = (2, 3, 1)
+
+    def starts(self) -> list[Shared]:
+        log = RestoredLog(channel="t", vcid=1, more_vcids=2, log_id="", term=0, started_ms=0)
+        return [Shared(log)]
+
+    def fault(self, state: Shared) -> str | None:
+        if state.active and state.record.stage is not Stage.ADOPTED:
+            return "a topic lacks its log"
+        is_partial = state.active and len(state.stored) < len(self.order)
+        return "a log has messages that no record leads to" if is_partial else None
+
+    def moves(self, state: Shared) -> Iterator[tuple[str, Shared]]:
+        if len(state.stored) < len(self.order):
+            yield "a record is stored", state._replace(stored=self.order[: len(state.stored) + 1])
+        abandoned = self.decided(state.record, 1, Stage.ABANDONED)
+        yield "the restore gives up", state._replace(record=abandoned)
+        for vcid in state.stored:
+            record = self.decided(state.record, vcid, Stage.ADOPTED)
+            made = {vcid} if rules.is_at(record, vcid, Stage.ADOPTED) else set()
+            yield f"topic {vcid} is finished", Shared(record, state.stored, state.active | made)
+
+
+def _by_any_topic(found: RestoredLog, _: int, stage: Stage) -> RestoredLog:
+    return rules.decided(found, found.vcid, stage)
+
+
 def _mutant(name: str, **changes: Any) -> cases.Mutant:
     return cases.Mutant(name=name, make=partial(AdoptionModel, **changes))
 
 
 ADOPTION = cases.Part(
     name="adoption",
-    worlds=(cases.World(name="two restores of one topic", make=AdoptionModel),),
+    worlds=(
+        cases.World(name="two restores of one topic", make=AdoptionModel),
+        cases.World(name="three topics in one log", make=SharedLogModel),
+    ),
     mutants=(
+        cases.Mutant(
+            name="any topic adopts a log", make=partial(SharedLogModel, decided=_by_any_topic)
+        ),
+        cases.Mutant(
+            name="the first topic is stored first", make=partial(SharedLogModel, order=(1, 2, 3))
+        ),
         _mutant(
             "a decision can be changed", decided=lambda found, _, stage: replace(found, stage=stage)
         ),

@@ -51,8 +51,8 @@ NATIVE = {
     ),
     **dict.fromkeys(
         _listed(
-            """AgreeOnKeys, AppendControl, Assign, BeginRestore, ChangeQueue, ConfigureShareGroup,
-            CreateQueue, FindTxn, FinishPartition, FinishRestore,
+            """AdoptRestore, AgreeOnKeys, AppendControl, Assign, BeginRestore, ChangeQueue,
+            ConfigureShareGroup, CreateQueue, FindTxn, FinishPartition, FinishRestore,
             GuardPartition, PauseLog, PromotePartitions,
             Release, RestoreGroup, RestoreShareGroup, RevertPartitions, Roll, SetDefaultRetention,
             SetHold, SplitLog, WriteTxnMarkers"""

@@ -49,7 +49,7 @@ def restore(
         list[str] | None,
         typer.Option(
             metavar="NAME[=NEW]",
-            help="Bring only this channel into the running service. Repeatable.",
+            help="Bring only this channel into the running service, or with 'PREFIX*' all that begin so. Repeatable.",
         ),
     ] = None,
     log: Annotated[

@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 from weakref import WeakValueDictionary
 
+from woodpecker.base.runtime.waves import together
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.quotas import channels_problem, limited, mode_problem
 from woodpecker.streaming.core.channels.modes import asked_mode
@@ -17,9 +18,10 @@ from woodpecker.streaming.requests import (
     Locate,
     Request,
 )
-from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore
+from woodpecker.streaming.requests.backup import AdoptRestore, BeginRestore, FinishRestore
 
-Adding = CreateChannel | ChangeChannel | BeginRestore | FinishRestore
+AddingOne = CreateChannel | ChangeChannel | BeginRestore | FinishRestore
+Adding = AddingOne | AdoptRestore
 Ask = Callable[[Request[Any]], Awaitable[Any]]
 
 
@@ -36,23 +38,31 @@ class ChannelQuotas:
 
     async def run(self, rules: Rules, request: Adding, ask: Ask) -> Any:  # noqa: ANN401  the request's reply
         """Run the request if the quotas allow it. Raises: Refused."""
+        async with AsyncExitStack() as reserved:
+            if isinstance(request, AdoptRestore):
+                await together(lambda one: self._admit(rules, one, ask, reserved), request.topics)
+            else:
+                await self._admit(rules, request, ask, reserved)
+            return await ask(request)
+
+    async def _admit(
+        self, rules: Rules, request: AddingOne, ask: Ask, reserved: AsyncExitStack
+    ) -> None:
         if isinstance(request, CreateChannel):
             refusal = mode_problem(rules, request.name, asked_mode(request.attributes))
             if refusal and not (await ask(Locate(names=(request.name,)))).channels:
                 raise Refused(refusal)
         limits, wanted = limited(rules, request.name), request.partitions
         if not limits or wanted is None:
-            return await ask(request)
+            return
         found = (await ask(Locate(names=(request.name,)))).channels
         if isinstance(request, ChangeChannel):
             is_growing = any(wanted > channel.partitions and not channel.topic for channel in found)
         else:
             is_growing = not found
-        async with AsyncExitStack() as reserved:
-            for names, most in limits if is_growing and wanted > 0 else ():
-                tally = self._tallies.setdefault(names, _Tally(names))
-                await reserved.enter_async_context(tally.reserve(request.name, wanted, most, ask))
-            return await ask(request)
+        for names, most in limits if is_growing and wanted > 0 else ():
+            tally = self._tallies.setdefault(names, _Tally(names))
+            await reserved.enter_async_context(tally.reserve(request.name, wanted, most, ask))
 
 
 class _Tally:

@@ -15,7 +15,7 @@ _DECODER = Decoder(Fork)
 def encode_fork(fork: Fork) -> bytes:
     """Encode a fork. Equal forks give equal bytes."""
     plain = to_builtins(fork)
-    for name in ("originals", "follows_other"):
+    for name in ("originals", "follows_other", "unrelated"):
         if not plain[name]:
             del plain[name]
     return envelope.encode(KIND, plain, MAX_BYTES)

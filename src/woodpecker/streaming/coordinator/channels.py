@@ -63,7 +63,12 @@ from woodpecker.streaming.requests import (
     Locate,
     ScopeSubscription,
 )
-from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore, RestoreBegun
+from woodpecker.streaming.requests.backup import (
+    AdoptRestore,
+    BeginRestore,
+    FinishRestore,
+    RestoreBegun,
+)
 from woodpecker.streaming.requests.existing import check_existing
 from woodpecker.streaming.requests.finishing import FinishChannel
 from woodpecker.streaming.requests.keys import AgreeOnKeys
@@ -316,9 +321,20 @@ class ChannelManager:
         """Check that a topic could be created, and reserve its vcids. Raises: as ``create``."""
         await self._partitions.check(request.name, request.partitions)
         await self._check_hides_nothing(request.name)
+        seen = await self.catalog.load(request.name)
+        if seen.record and seen.record.state is Life.CREATING and is_from_backup(seen.record):
+            await self._finish(request.name, seen)  # an abandoned attempt may still hold the name
         await self.modes.require(request.mode)
         await self._stamps.check()
-        return RestoreBegun(vcid=await self._vcids.take(request.partitions))
+        return RestoreBegun(vcid=await self._vcids.take(request.partitions + request.more_vcids))
+
+    async def adopt_restore(self, request: AdoptRestore) -> Done:
+        """Begin to create the topics that share a restored log [C246]. Raises: as ``create``."""
+        try:
+            await self._restores.adopt_all(request)
+        finally:
+            self._unfinished.update(dict.fromkeys(topic.name for topic in request.topics))
+        return Done()
 
     async def finish_restore(self, request: FinishRestore) -> Channel:
         """Create a topic on the log that a restore has written [C245]. Raises: as ``create``."""

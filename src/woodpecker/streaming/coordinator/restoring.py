@@ -3,10 +3,11 @@
 ``core/backup/adoption.py`` has the rules.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
-from woodpecker.base.runtime.waves import in_waves
+from woodpecker.base.runtime.waves import in_pool, in_waves
 from woodpecker.streaming.codec.records import RESTORED_LOGS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE
@@ -19,7 +20,7 @@ from woodpecker.streaming.core.records import Life, PchannelRecord, VchannelReco
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
-from woodpecker.streaming.requests.backup import FinishRestore
+from woodpecker.streaming.requests.backup import AdoptRestore, FinishRestore
 
 
 class Restores:
@@ -42,11 +43,24 @@ class Restores:
         self._pchannels = pchannels
         self._placing = placing
         self._finish = finish
+        self._storing = asyncio.Lock()
+
+    async def adopt_all(self, request: AdoptRestore) -> None:
+        """Store the records of a log's topics, and adopt it [C246]. Raises: as ``begin``."""
+        if not request.topics:
+            return
+        first, *others = request.topics
+        async with self._storing:
+            await in_pool(self.begin, others, CHANGED_AT_ONCE)
+            topic = (await self.begin(first)).record
+            assert topic is not None
+            if not await self._adopt(topic):
+                raise given_up(first.name)
 
     async def begin(self, request: FinishRestore) -> Seen[VchannelRecord]:
         """Store the topic's record as CREATING. Raises: Refused: EXISTS, GONE."""
         log = (await self._records.load(RESTORED_LOGS.key(request.pchannel))).record
-        if log is None or log.vcid != request.vcid or log.stage is Stage.ABANDONED:
+        if log is None or request.vcid not in log.vcids or log.stage is Stage.ABANDONED:
             raise given_up(request.name)
         new = VchannelRecord(
             name=request.name,
@@ -66,6 +80,11 @@ class Restores:
 
     async def adopt(self, topic: VchannelRecord) -> bool:
         """Make the topic's log a pchannel, or return False if the restore has given it up [C245]."""
+        # A topic would abandon a log whose other records are still being stored.
+        async with self._storing:
+            return await self._adopt(topic)
+
+    async def _adopt(self, topic: VchannelRecord) -> bool:
 
         def decide(found: RestoredLog | None) -> RestoredLog:
             if found is None:

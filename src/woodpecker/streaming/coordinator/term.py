@@ -40,7 +40,7 @@ from woodpecker.streaming.frames import Report
 from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Stored
 from woodpecker.streaming.requests import Request
-from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore
+from woodpecker.streaming.requests.backup import AdoptRestore, BeginRestore, FinishRestore
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.finishing import FinishChannel
 from woodpecker.streaming.requests.keys import AgreeOnKeys
@@ -148,6 +148,7 @@ class CoordinatorTerm:
             FinishChannel: partial(self.channels.finish, self.broadcasts.gate),
             AgreeOnKeys: self.channels.agree_on_keys,
             CheckMode: self.channels.modes.check,
+            AdoptRestore: self.channels.adopt_restore,
             BeginRestore: self.channels.begin_restore,
             FinishRestore: self._finish_restore,
             PromoteMirror: self._stamped(self.channels.promote),

@@ -68,6 +68,8 @@ MOVED_KEYS = 12
 GUARDED_DELETIONS = 12
 # An older leader could not read the record that finishes a channel.
 FINISHES = 12
+# An older coordinator would take the log of a restore to have one topic.
+SHARED_RESTORES = 12
 # An older leader would deliver delayed jobs at once, and could not read a queue's timetable [C1610].
 DELAYED_JOBS = 12
 

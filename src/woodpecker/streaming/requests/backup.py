@@ -36,11 +36,15 @@ class RestoreBegun:
 @declare(Service.COORDINATOR, needs=Callers.MEMBERS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BeginRestore(Request[RestoreBegun]):
-    """Asks whether a topic could be created now, before its log is written."""
+    """Asks whether a topic could be created now, before its log is written.
+
+    ``more_vcids`` are reserved after its own, for the other topics of that log.
+    """
 
     name: str
     partitions: int
     mode: str = ""
+    more_vcids: int = 0
 
 
 @declare(Service.MANAGER, needs=Callers.MEMBERS)
@@ -95,3 +99,11 @@ class FinishRestore(Request[Channel]):
     covered: int = 0
     single_subscriptions: Sequence[str] = ()
     first_partitions: int = 0
+
+
+@declare(Service.COORDINATOR, needs=Callers.MEMBERS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AdoptRestore(Request[Done]):
+    """Decides that all topics of a new log will be created [C246], given in the order of vcids."""
+
+    topics: Sequence[FinishRestore] = ()

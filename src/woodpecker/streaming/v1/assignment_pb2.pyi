@@ -310,20 +310,28 @@ class ModeChecked(_message.Message):
     def __init__(self, problem: _Optional[str] = ...) -> None: ...
 
 class BeginRestoreRequest(_message.Message):
-    __slots__ = ("name", "partitions", "mode")
+    __slots__ = ("name", "partitions", "mode", "more_vcids")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
+    MORE_VCIDS_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: int
     mode: str
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., mode: _Optional[str] = ...) -> None: ...
+    more_vcids: int
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., mode: _Optional[str] = ..., more_vcids: _Optional[int] = ...) -> None: ...
 
 class RestoreBegun(_message.Message):
     __slots__ = ("vcid",)
     VCID_FIELD_NUMBER: _ClassVar[int]
     vcid: int
     def __init__(self, vcid: _Optional[int] = ...) -> None: ...
+
+class AdoptRestoreRequest(_message.Message):
+    __slots__ = ("topics",)
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    topics: _containers.RepeatedCompositeFieldContainer[FinishRestoreRequest]
+    def __init__(self, topics: _Optional[_Iterable[_Union[FinishRestoreRequest, _Mapping]]] = ...) -> None: ...
 
 class FinishRestoreRequest(_message.Message):
     __slots__ = ("name", "request", "vcid", "pchannel", "partitions", "attributes", "retention_age_s", "own_log", "covered", "single_subscriptions", "first_partitions")

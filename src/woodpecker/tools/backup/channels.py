@@ -1,12 +1,11 @@
-"""Restores one topic of a backup into a running service.
+"""What one topic of a backup needs to come back into a running service.
 
-Its messages go straight into a new log, and never pass through a member. The service then adopts
-that log, so the topic appears whole or not at all [C245].
+``channel_logs.py`` writes the log that several of them share.
 """
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Container, Sequence
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import replace
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -14,19 +13,15 @@ from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.log.formats.records import digest_of
-from woodpecker.log.handle import Log
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment as Service
 from woodpecker.streaming.codec.records import TOPIC_DEFAULTS, VCHANNELS
-from woodpecker.streaming.core.archive.merging import slice_bytes_of
 from woodpecker.streaming.core.backup import extracting as rules
-from woodpecker.streaming.core.backup.adoption import REQUEST_PREFIX, RestoredLog
+from woodpecker.streaming.core.backup.adoption import REQUEST_PREFIX
 from woodpecker.streaming.core.backup.expiry import AgeLimits, span_of
-from woodpecker.streaming.core.backup.history import term_after_restore
 from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.channels import default_retention
-from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.topic_attributes import repaired
 from woodpecker.streaming.core.features import (
     OLDEST_SERVED,
@@ -36,24 +31,18 @@ from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.splits.layout import log_of
-from woodpecker.streaming.metadata.features import require_served_level
 from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.upkeep.checkpoints import put_first_checkpoint
-from woodpecker.streaming.node.upkeep.forks import save_fork
 from woodpecker.streaming.requests import Channel, Locate
 from woodpecker.streaming.requests.backup import (
-    BeginRestore,
     FinishRestore,
     RestoreGroup,
     RestoreShareGroup,
 )
 from woodpecker.tables.iceberg.core.names import table_of
 from woodpecker.tools.backup import comparing
-from woodpecker.tools.backup.broadcast_keys import RestoredKeys
 from woodpecker.tools.backup.channel_replicas import RestoredReplicas
-from woodpecker.tools.backup.extracting import BackedUpService, copy_entry
-from woodpecker.tools.backup.new_log import SETTINGS, ArchiveWriter, new_log
+from woodpecker.tools.backup.extracting import BackedUpService
 from woodpecker.tools.backup.problems import Losses
 
 GROUPS_AT_ONCE = 16
@@ -76,6 +65,11 @@ class ChannelRestore:
 
     Args:
         service: reaches the service of the client's store, as a member does.
+
+    Attributes:
+        topic: its record, with the name and the settings that it will have.
+        partitions, sources: the records in the backup, and the fold of each one's log.
+        missing: the copies of broadcasts to add, with the vcids in the backup.
     """
 
     def __init__(
@@ -92,130 +86,118 @@ class ChannelRestore:
         self._service = service
         self._records = StreamRecords(env.catalog.store, env.runtime)
         self._backup = backup
-        self._partitions = backup.partitions(name)
+        self.partitions = backup.partitions(name)
         self._name = new_name
         self._request = REQUEST_PREFIX + digest_of(f"{backup.identity} {name}".encode())
         self._what = f"restore channel {new_name!r}"
         self._losses = losses
-        self._replicas = RestoredReplicas(backup, self._partitions, losses)
-        self._sources: list[Fold] = []  # the fold of each partition's log
-        self._missing: list[tuple[int, BroadcastCopy]] = []  # with the vcids in the backup
+        self._replicas = RestoredReplicas(backup, self.partitions, losses)
+        self.topic = self.partitions[0]
+        self.sources: list[Fold] = []
+        self.missing: list[tuple[int, BroadcastCopy]] = []
 
-    async def run(self, ages: AgeLimits) -> RestoredChannel | None:
-        """Restore the topic, or return None if an earlier run has and its messages are the same.
+    async def prepare(self, ages: AgeLimits) -> bool:
+        """Set ``topic``. Return False if an earlier run has restored it, with the same messages.
 
         Raises:
             AlreadyExists: another channel has the name, or this one has other messages.
-            Corrupt: the backup lacks something of it. Nothing is restored.
-            OutcomeUnknown, Unavailable: the topic is there whole, or not at all.
+            Corrupt: the backup lacks something of it.
         """
-        await require_served_level(self._records)
         await self._load_sources()
         await self._replicas.load(self._env.runtime.now_us() // 1000)
-        topic = await self._topic(ages)
-        if await self._is_there(topic, ages):
-            return None
-        try:
-            return await self._restore(topic)
-        except AlreadyExists:
-            # The last request of a killed run may have taken effect only after the check above.
-            record = (await self._records.load(VCHANNELS.key(self._name))).record
-            if (
-                record is not None
-                and record.request == self._request
-                and await self._is_there(topic, ages)
-            ):
-                return None
-            raise
+        self.topic = await self._topic(ages)
+        if await self._is_there(self.topic, ages):
+            return False
+        await self._homes()
+        return True
 
-    async def _restore(self, topic: VchannelRecord) -> RestoredChannel:
-        homes, decided = await self._homes()
-        keys = RestoredKeys(self._records, self._backup)
-        await keys.load(self._partitions, self._losses, self._env.runtime.now_us() // 1_000_000)
-        mode, count = mode_of(topic.attributes), topic.partitions
-        begin = BeginRestore(name=topic.name, partitions=count, mode=mode)
-        vcid = (await ask_coordinator(self._service, begin, self._what)).vcid
-        fold, now_us = self._first_fold(topic, vcid), self._env.runtime.now_us()
-        wanted = RestoredLog(
-            channel=topic.name,
+    async def has_appeared(self, ages: AgeLimits) -> bool:
+        """Return whether the last request of a killed run has taken effect since ``prepare``."""
+        record = (await self._records.load(VCHANNELS.key(self._name))).record
+        is_own = record is not None and record.request == self._request
+        return is_own and await self._is_there(self.topic, ages)
+
+    async def follows_other(self) -> bool:
+        """Return whether the last channel under the new name was not this one's original."""
+        last = (await self._records.load(VCHANNELS.key(self._name))).record
+        return last is not None and last.vcid not in (await self.originals(0))[0]
+
+    async def add_rest(self, fold: Fold, vcid: int) -> list[str]:
+        """Restore what needs the messages, and return the names of the groups."""
+        await self._replicas.copy(self._env, vcid)
+        rules.finish_growth(fold, range(vcid, vcid + self.topic.partitions))
+        homes, _ = await self._backup.homes()
+        return await self._restore_groups(homes, fold, vcid, await self._backup.decided())
+
+    def last_request(self, pchannel: str, vcid: int) -> FinishRestore:
+        """Return the request that makes the topic appear."""
+        topic = self.topic
+        return FinishRestore(
+            name=topic.name,
+            request=self._request,
             vcid=vcid,
-            log_id=self._env.runtime.token(),
-            term=term_after_restore([fold.term], now_us),
-            started_ms=now_us // 1000,
+            pchannel=pchannel,
+            partitions=topic.partitions,
+            attributes=topic.attributes,
+            retention_age_s=topic.retention_age_s,
+            own_log=topic.own_log,
+            covered=topic.covered,
+            first_partitions=topic.first_partitions,
+            single_subscriptions=topic.single_subscriptions,
         )
-        async with new_log(self._env, wanted, mode, fold.next_seq) as log:
-            await self._copy_messages(log, fold, vcid, decided)
-            await self._replicas.copy(self._env, vcid)
-            rules.finish_growth(fold)
-            originals = await self._originals(vcid)
-            last = (await self._records.load(VCHANNELS.key(topic.name))).record
-            await save_fork(
-                log, fold, wanted.term, is_loss=False, originals=originals,
-                follows_other=last is not None and last.vcid not in originals[vcid],
-            )  # fmt: skip
-            await put_first_checkpoint(self._records, log, self._env.runtime, fold, wanted.log_id)
-            groups = await self._restore_groups(homes, fold, vcid, decided)
-            await keys.store()
-            finish = FinishRestore(
-                name=topic.name,
-                request=self._request,
-                vcid=vcid,
-                pchannel=log.name.removeprefix(log_of("")),
-                partitions=count,
-                attributes=topic.attributes,
-                retention_age_s=topic.retention_age_s,
-                own_log=topic.own_log,
-                covered=topic.covered,
-                first_partitions=topic.first_partitions,
-                single_subscriptions=topic.single_subscriptions,
-            )
-            await ask_coordinator(self._service, finish, self._what, changes=True)
-        return self._result(fold, count, groups)
 
-    def _result(self, fold: Fold, count: int, groups: Sequence[str]) -> RestoredChannel:
-        slices = [slice_ for archive in fold.archives.values() for slice_ in archive.slices]
+    def result(self, fold: Fold, first: int, groups: Sequence[str]) -> RestoredChannel:
+        """Describe what the topic has in the new log."""
+        vcids = range(first, first + self.topic.partitions)
+        slices = [slice_ for vcid in vcids for slice_ in fold.archives.of(vcid).slices]
+        keys = (
+            key
+            for table in (fold.subscriptions, fold.queues)
+            for v in vcids
+            for key in table.keys_of(v)
+        )
         # A slice can begin with messages that were trimmed.
         counts = (
             min(
                 sum(slice_.messages for slice_ in fold.archives.of(vcid).slices),
-                ends.next - ends.start,
+                fold.offsets[vcid].next - fold.offsets[vcid].start,
             )
-            for vcid, ends in fold.offsets.items()
+            for vcid in vcids
         )
         return RestoredChannel(
-            partitions=count,
+            partitions=len(vcids),
             messages=sum(counts),
             bytes=sum(slice_.content_bytes for slice_ in slices),
             groups=tuple(groups),
-            subscriptions=tuple(sorted({name for _, name in (*fold.subscriptions, *fold.queues)})),
+            subscriptions=tuple(sorted({name for _, name in keys})),
             replicas=tuple(sorted({replica.record.name for replica in self._replicas.found})),
         )
 
-    async def _originals(self, first: int) -> dict[int, dict[int, int]]:
+    async def originals(self, first: int) -> dict[int, dict[int, int]]:
         """Return whose positions each partition accepts, and up to which seq [C802]."""
-        holders = [self._backup.holder(partition) for partition in self._partitions]
+        holders = [self._backup.holder(partition) for partition in self.partitions]
         histories = {holder: await self._backup.history(holder) for holder in sorted(set(holders))}
         return {
             first + index: histories[holders[index]].originals_of(old.vcid)
-            | {old.vcid: self._sources[index].next_seq}
-            for index, old in enumerate(self._partitions)
+            | {old.vcid: self.sources[index].next_seq}
+            for index, old in enumerate(self.partitions)
         }
 
     async def _load_sources(self) -> None:
-        for pchannel in sorted({self._backup.holder(partition) for partition in self._partitions}):
+        for pchannel in sorted({self._backup.holder(partition) for partition in self.partitions}):
             self._losses.check_whole(self._backup.contents, log_of(pchannel))
         self._losses.check_moment(self._backup.contents)
-        for partition in self._partitions:
-            self._sources.append(await self._backup.fold(self._backup.holder(partition)))
-            if partition.vcid not in self._sources[-1].vchannels:
+        for partition in self.partitions:
+            self.sources.append(await self._backup.fold(self._backup.holder(partition)))
+            if partition.vcid not in self.sources[-1].vchannels:
                 raise NotFound(
                     f"channel {partition.name!r} was deleted during the backup: use an older one"
                 )
         folds = {
             partition.vcid: fold
-            for partition, fold in zip(self._partitions, self._sources, strict=True)
+            for partition, fold in zip(self.partitions, self.sources, strict=True)
         }
-        self._missing = rules.missing_copies(self._backup.unfinished_broadcasts(), folds)
+        self.missing = rules.missing_copies(self._backup.unfinished_broadcasts(), folds)
 
     async def _is_there(self, wanted: VchannelRecord, ages: AgeLimits) -> bool:
         """Return whether an earlier run has restored the topic. Raises: AlreadyExists."""
@@ -261,17 +243,19 @@ class ChannelRestore:
         states = await mirrors.describe(partitions)
         ends = [
             source.offsets.get(partition.vcid)
-            for partition, source in zip(self._partitions, self._sources, strict=True)
+            for partition, source in zip(self.partitions, self.sources, strict=True)
         ]
-        added = Counter(vcid for vcid, _ in self._missing)
+        added = Counter(vcid for vcid, _ in self.missing)
         if len(states) != len(ends) or any(
             end is not None
             and (state.end != end.next + added[partition.vcid] or state.start > end.start)
-            for partition, state, end in zip(self._partitions, states, ends, strict=True)
+            for partition, state, end in zip(self.partitions, states, ends, strict=True)
         ):
             return "has been written to or trimmed since it was restored"
-        fold, (homes, decided) = self._first_fold(wanted, found.vcid), await self._homes()
-        now = {old.vcid: state for old, state in zip(self._partitions, states, strict=True)}
+        fold = rules.fold_after(self.sources, OLDEST_SERVED, len(self.missing))
+        self.add_partitions(fold, found.vcid)
+        homes, decided = await self._homes()
+        now = {old.vcid: state for old, state in zip(self.partitions, states, strict=True)}
         for home in homes:
             groups = rules.offsets_of_groups(home, now, decided, is_mirror=bool(fold.mirrors))
             for name, offsets in groups:
@@ -284,7 +268,7 @@ class ChannelRestore:
 
     async def _refusal(self, found: VchannelRecord, difference: str) -> AlreadyExists:
         """Return the error for a channel that is in the way."""
-        old, count, newer = self._partitions[0], None, 0
+        old, count, newer = self.partitions[0], None, 0
         is_same = found.request == self._request or (found.vcid, found.request) == (
             old.vcid,
             old.request,
@@ -297,7 +281,7 @@ class ChannelRestore:
             saved = (
                 max(0, min(state.end, source.offsets[partition.vcid].next) - state.start)
                 for state, partition, source in zip(
-                    states, self._partitions, self._sources, strict=False
+                    states, self.partitions, self.sources, strict=False
                 )
                 if partition.vcid in source.offsets
             )
@@ -311,22 +295,22 @@ class ChannelRestore:
         """Return the folds with the backup's groups, and the transactions that are to commit."""
         homes, lost = await self._backup.homes()
         self._losses.note("offsets of its groups and its last transactions may be missing", lost)
-        return homes, set[rules.Txn]().union(*map(rules.committing, homes))
+        return homes, await self._backup.decided()
 
     def _left_out(self) -> set[str]:
         """Name the subscriptions that holds replace, and with a new name also those of sinks."""
-        if self._partitions[0].name == self._name:
+        if self.partitions[0].name == self._name:
             return self._replicas.replaced
         return self._replicas.replaced | {
             name
-            for partition, source in zip(self._partitions, self._sources, strict=True)
+            for partition, source in zip(self.partitions, self.sources, strict=True)
             for _, name in source.subscriptions.keys_of(partition.vcid)
             if table_of(name) is not None
         }
 
     async def _topic(self, ages: AgeLimits) -> VchannelRecord:
         """Return the record of the topic with the name and the settings that it will have."""
-        old = self._partitions[0]
+        old = self.partitions[0]
         attributes, age_s = repaired(old.attributes, old.retention_age_s)
         if old.name != self._name:
             # No copier knows the new name.
@@ -350,73 +334,26 @@ class ChannelRestore:
             ),
         )
         spans = map(
-            span_of, self._sources, (partition.vcid for partition in self._partitions), strict=False
+            span_of, self.sources, (partition.vcid for partition in self.partitions), strict=False
         )
         return ages.of_topic(topic, filter(None, spans))
 
-    def _first_fold(self, topic: VchannelRecord, first: int) -> Fold:
-        """Return the fold of the new log, still without messages."""
-        fold = rules.fold_after(self._sources, OLDEST_SERVED, len(self._missing))
+    def add_partitions(self, fold: Fold, first: int) -> None:
+        """Add the partitions to the fold of the new log, still without messages."""
         left_out = self._left_out()
-        for index, (old, source) in enumerate(zip(self._partitions, self._sources, strict=True)):
+        for index, (old, source) in enumerate(zip(self.partitions, self.sources, strict=True)):
             rules.add_partition(
-                fold, topic, first + index, index, source, old.vcid, without=left_out
+                fold, self.topic, first + index, index, source, old.vcid, without=left_out
             )
             holders = (x.key for x in self._replicas.found)
             rules.add_holds(fold, first + index, index, source, old.vcid, holders)
-        return fold
-
-    async def _copy_messages(
-        self, log: Log, fold: Fold, first: int, decided: Container[rules.Txn]
-    ) -> None:
-        writer, by_log = (
-            ArchiveWriter(self._env, log, fold.last_tick),
-            defaultdict[str, dict[int, int]](dict),
-        )
-        for index, partition in enumerate(self._partitions):
-            by_log[self._backup.holder(partition)][partition.vcid] = first + index
-        for pchannel, new in by_log.items():
-            source = await self._backup.fold(pchannel)
-            sizes = {old: slice_bytes_of(fold, vcid, SETTINGS) for old, vcid in new.items()}
-            async with aclosing(self._backup.slices(pchannel, list(new))) as slices:
-                async for old, reader, data in slices:
-                    if data is not None:
-                        await writer.add_slice(new[old], reader.of, data)
-                    else:
-                        await writer.add_large(new[old], reader)
-            rest = await self._backup.rest(pchannel, list(new), decided)
-            async with aclosing(rest.entries()) as entries:
-                async for old, entry in entries:
-                    await writer.add_entry(new[old], entry, sizes[old])
-            added = Counter[int]()
-            # They take the last seqs and ticks before the new log.
-            for back, (old, copy) in enumerate(self._missing, -len(self._missing)):
-                if old in new:
-                    offset = source.offsets[old].next + added[old]
-                    seq, tick = fold.next_seq + back, fold.last_tick + 1 + back
-                    entry = copy_entry(copy, offset=offset, seq=seq, tick=tick, term=fold.term)
-                    await writer.add_entry(new[old], entry, sizes[old])
-                    added[old] += 1
-            await writer.flush()
-            for old, vcid in new.items():
-                rules.add_messages(
-                    fold,
-                    vcid,
-                    source,
-                    old,
-                    writer.slices[vcid],
-                    writer.objects,
-                    begin=rest.begin,
-                    end=rest.offsets[old],
-                    added=added[old],
-                )
 
     async def _restore_groups(
         self, homes: Sequence[Fold], fold: Fold, first: int, decided: Container[rules.Txn]
     ) -> list[str]:
         """Give the groups their places before any of their members can find the topic."""
-        old = self._partitions[0]
-        new = {partition.vcid: first + index for index, partition in enumerate(self._partitions)}
+        old = self.partitions[0]
+        new = {partition.vcid: first + index for index, partition in enumerate(self.partitions)}
         requests: list[RestoreGroup | RestoreShareGroup] = []
         for home in homes:
             requests += [
@@ -433,7 +370,7 @@ class ChannelRestore:
                     owner=home.group_owners.get(name, ""),
                 )
                 for name, offsets in rules.offsets_of_groups(
-                    home, new, decided, is_mirror=bool(fold.mirrors)
+                    home, new, decided, is_mirror=first in fold.mirrors
                 )
             ]
             requests += [

@@ -27,7 +27,7 @@ async def backup_with(
     source, finished = await open_backup(place, chosen), (await place.newest()).catalog.finished
     related = [backup for backup in reversed(finished) if backup.store == chosen.store]
     try:
-        check_parts(source, parts)
+        parts = check_parts(source, parts)
     except NotFound as error:
         for other in related:
             with suppress(WoodpeckerError):

@@ -26,7 +26,7 @@ from woodpecker.streaming.codec.slices import PLAIN, Entry, decode_block
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.archive.search import read_low
-from woodpecker.streaming.core.backup.extracting import Txn, is_committed
+from woodpecker.streaming.core.backup.extracting import Txn, committing, is_committed
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.backup.restoring import subscription_within
 from woodpecker.streaming.core.batch_meta import AbortTxn, Data, TxnRecords
@@ -151,6 +151,8 @@ class BackedUpService:
         self._channels = active_channels(source)
         self._logs: dict[str, StoredLog] = {}
         self._folds: dict[str, Fold] = {}
+        self._histories: dict[str, History] = {}
+        self._decided: set[Txn] | None = None
 
     def partitions(self, name: str) -> list[VchannelRecord]:
         """Return the records of a topic's partitions. Raises: NotFound, InvalidRequest."""
@@ -178,11 +180,13 @@ class BackedUpService:
 
     async def history(self, pchannel: str) -> History:
         """Return the forks of a pchannel's copy. Raises: Corrupt."""
-        log = await self._log(pchannel)
-        names = sorted(name for name in log.objects if name.startswith(forks.PREFIX))
-        return History(
-            tuple([decode_fork(await log.read_object(name), where=name) for name in names])
-        )
+        if pchannel not in self._histories:
+            log = await self._log(pchannel)
+            names = sorted(name for name in log.objects if name.startswith(forks.PREFIX))
+            self._histories[pchannel] = History(
+                tuple([decode_fork(await log.read_object(name), where=name) for name in names])
+            )
+        return self._histories[pchannel]
 
     async def homes(self) -> tuple[list[Fold], list[WoodpeckerError]]:
         """Return the folds of the logs with groups and transactions, and an error for each lost one."""
@@ -193,6 +197,13 @@ class BackedUpService:
             except Corrupt as error:
                 errors.append(error)
         return folds, errors
+
+    async def decided(self) -> set[Txn]:
+        """Return the Kafka transactions that are to commit."""
+        if self._decided is None:
+            homes, _ = await self.homes()
+            self._decided = set[Txn]().union(*map(committing, homes))
+        return self._decided
 
     async def slices(
         self, pchannel: str, vcids: Sequence[int]

@@ -1,4 +1,4 @@
-"""Writes the log of a restored topic, which no leader knows yet.
+"""Writes the log of restored topics, which no leader knows yet.
 
 ``streaming/core/backup/adoption.py`` has the rules.
 """
@@ -13,6 +13,7 @@ from functools import partial
 from woodpecker.base.runtime.prefetch import closing
 from woodpecker.base.runtime.retry import with_retries
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import (
     Corrupt,
     InvalidRequest,
@@ -49,6 +50,7 @@ from woodpecker.tools.backup.extracting import SliceReader
 SETTINGS = StreamSettings()
 FIRST_LOG_TRIES = 12
 UPLOAD_TRIES = 4
+LOGS_AT_ONCE = 16
 
 
 @asynccontextmanager
@@ -88,7 +90,7 @@ async def _reserve(env: Environment, records: StreamRecords, wanted: RestoredLog
             if (await records.change(RESTORED_LOGS.key(name), take)).record == wanted:
                 return name
     raise InvalidRequest(
-        f"a store can have {MOST_PINNED} restored channels of one mode, also counting deleted ones: "
+        f"a store can have {MOST_PINNED} logs for restored channels of one mode: "
         "restore the whole backup into a new store, and mirror the channel from there"
     )
 
@@ -104,8 +106,12 @@ async def _abandon(
     if not adoption.is_at(stored.record, attempt.vcid, Stage.ADOPTED):
         with suppress(NotFound):
             await delete_unused_log(env, records, log_of(name), attempt.log_id)
-        if (hidden := await HiddenLogs(env).find(attempt.vcid)) is not None:
-            await hidden.delete()
+
+        async def delete_snapshots(vcid: int) -> None:
+            if (hidden := await HiddenLogs(env).find(vcid)) is not None:
+                await hidden.delete()
+
+        await in_pool(delete_snapshots, attempt.vcids, LOGS_AT_ONCE)
     return stored.record
 
 

@@ -1,8 +1,8 @@
 """Restores chosen logs and channels of a backup into a store that is in use."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import field, replace
 from functools import partial
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -19,7 +19,8 @@ from woodpecker.log.upkeep.deletion import delete_log, finish_deletions, is_impo
 from woodpecker.streaming.client.environment import Environment as Service
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core.backup.expiry import AgeLimits
-from woodpecker.tools.backup.channels import ChannelRestore, RestoredChannel
+from woodpecker.tools.backup.channel_logs import ChannelRestores, Outcome
+from woodpecker.tools.backup.channels import RestoredChannel
 from woodpecker.tools.backup.comparing import Changes, advice, log_difference
 from woodpecker.tools.backup.extracting import (
     BackedUpService,
@@ -27,7 +28,7 @@ from woodpecker.tools.backup.extracting import (
     listing,
     partitions_in,
 )
-from woodpecker.tools.backup.problems import Losses, as_one
+from woodpecker.tools.backup.problems import MOST_NAMED, Losses, as_one
 from woodpecker.tools.backup.records import all_of
 from woodpecker.tools.backup.restoring import (
     DEFAULTS,
@@ -44,7 +45,10 @@ Restored = ExportReport | RestoredChannel | None
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Parts:
-    """The logs and channels to restore. Each maps a new name to the one in the backup."""
+    """The logs and channels to restore. Each maps a new name to the one in the backup.
+
+    Two names of channels that both end with ``*`` stand for all channels with that prefix.
+    """
 
     logs: Mapping[str, str] = field(default_factory=dict)
     channels: Mapping[str, str] = field(default_factory=dict)
@@ -72,35 +76,51 @@ async def restore_parts(
     """
     env, backup = client.environment, BackedUpService(source, client.environment.runtime)
     await env.require_whole()
-    check_parts(source, parts)
+    parts = check_parts(source, parts)
     ages = AgeLimits(env.runtime.now_us(), keeps_expired=choices.keeps_expired)
-    failures: list[WoodpeckerError] = []
-    for kind, names in (("log", parts.logs), ("channel", parts.channels)):
-        for new, old in names.items():
-            losses = Losses(f"{kind} {new}", is_accepted=choices.accepts_loss)
-            try:
-                if kind == "log":
-                    told(kind, new, await _restore_log(env, source, old, new, ages, losses))
-                else:
-                    assert service is not None
-                    told(
-                        kind,
-                        new,
-                        await ChannelRestore(client, service, backup, old, new, losses).run(ages),
-                    )
-            except WoodpeckerError as error:
-                ages.forget(kind, new)
-                if isinstance(error, Corrupt):
-                    await source.check_kept()
-                failures.append(as_one(f"{kind} {new!r}", [error]))
+    failures: dict[str, WoodpeckerError] = {}
+
+    def note(kind: str, new: str, outcome: Outcome | ExportReport) -> None:
+        if isinstance(outcome, WoodpeckerError):
+            ages.forget(kind, new)
+            failures[f"{kind} {new!r}"] = outcome
+        else:
+            told(kind, new, outcome)
+
+    for new, old in parts.logs.items():
+        losses = Losses(f"log {new}", is_accepted=choices.accepts_loss)
+        try:
+            note("log", new, await _restore_log(env, source, old, new, ages, losses))
+        except WoodpeckerError as error:
+            note("log", new, error)
+    if parts.channels:
+        assert service is not None
+        await ChannelRestores(
+            client,
+            service,
+            backup,
+            ages,
+            partial(note, "channel"),
+            accepts_loss=choices.accepts_loss,
+        ).run(parts.channels)
+    if any(isinstance(error, Corrupt) for error in failures.values()):
+        await source.check_kept()
     warn_of_retention(ages)
     if failures:
-        raise as_one("not restored", failures)
+        error = as_one("not restored", [as_one(what, [x]) for what, x in failures.items()])
+        if unnamed := list(failures)[MOST_NAMED:]:
+            error.args = (f"{error}: {', '.join(unnamed)}",)
+        raise error
 
 
-def check_parts(source: Source, parts: Parts) -> None:
-    """Check all names before anything is written. Raises: NotFound, InvalidRequest."""
+def check_parts(source: Source, parts: Parts) -> Parts:
+    """Check all names before anything is written, and replace each prefix with its channels.
+
+    Raises: NotFound, InvalidRequest.
+    """
     backup, channels = source.index.backup, active_channels(source)
+    topics = sorted(channel.name for channel in channels.values() if not channel.topic)
+    parts = replace(parts, channels=_expanded(parts.channels, topics, source.where))
     of_service = {record.log for record in all_of(backup.records, PCHANNELS)}
     of_service.update(backup.hidden_logs)
     for new, old in parts.logs.items():
@@ -117,6 +137,26 @@ def check_parts(source: Source, parts: Parts) -> None:
         if old not in channels and old in backup.logs:
             raise NotFound(f"{old!r} is a log in {source.where}: use --log")
         partitions_in(channels, old, source.where)
+    return parts
+
+
+def _expanded(given: Mapping[str, str], topics: Sequence[str], where: str) -> dict[str, str]:
+    names: dict[str, str] = {}
+    for new, old in given.items():
+        if "*" in old[:-1] + new[:-1] or old.endswith("*") != new.endswith("*"):
+            raise InvalidRequest(
+                f"channel {old!r}: give a prefix as 'PREFIX*', or as 'PREFIX*=NEW*' for other names"
+            )
+        pairs = [(new, old)]
+        if old.endswith("*"):
+            rests = [name[len(old) - 1 :] for name in topics if name.startswith(old[:-1])]
+            if not rests:
+                raise NotFound(f"{where} has no channel that matches {old!r}{listing(topics)}")
+            pairs = [(new[:-1] + rest, old[:-1] + rest) for rest in rests]
+        for name, original in pairs:
+            if names.setdefault(name, original) != original:
+                raise InvalidRequest(f"two channels would be restored as {name!r}")
+    return names
 
 
 async def _restore_log(

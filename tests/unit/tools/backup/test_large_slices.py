@@ -31,7 +31,7 @@ from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
 from woodpecker.streaming.node.read import indexes, slices
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
-from woodpecker.tools.backup import channels, extracting
+from woodpecker.tools.backup import channel_logs, extracting
 from woodpecker.tools.backup.core import place_format as backup_place
 from woodpecker.tools.backup.sources import DirectorySource
 
@@ -48,7 +48,7 @@ def scaled_down(monkeypatch):
         archive_unjoined_slices=0,
     )
     monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
-    monkeypatch.setattr(channels, "SETTINGS", replace(settings, archive_built_bytes=70_000))
+    monkeypatch.setattr(channel_logs, "SETTINGS", replace(settings, archive_built_bytes=70_000))
     monkeypatch.setattr(large_objects, "LARGE_BYTES", LARGE_BYTES)
     monkeypatch.setattr(large_objects, "PART_BYTES", 17_000)
     monkeypatch.setattr(extracting, "LARGE_SLICE_BYTES", LARGE_BYTES)

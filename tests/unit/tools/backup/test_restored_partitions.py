@@ -30,7 +30,7 @@ from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.txn import participant
 from woodpecker.testing.virtual import on_virtual_time
-from woodpecker.tools.backup.channels import ChannelRestore
+from woodpecker.tools.backup.channel_logs import ChannelRestores
 from woodpecker.tools.backup.records import encoded
 from woodpecker.tools.backup.sources import DirectorySource, open_backup
 
@@ -387,15 +387,15 @@ async def test_a_topic_that_appears_during_the_restore_counts_only_if_it_is_the_
     is_own, monkeypatch
 ):
     async def appear():
-        monkeypatch.setattr(ChannelRestore, "_restore", plain)
+        monkeypatch.setattr(ChannelRestores, "_restore", plain)
         await bring_back(here, service, "t=copy" if is_own else "twin=copy")
 
     async with serving() as (here, service):
         for name in ("t", "twin"):
             await send(await service.native.create_channel(name), [1])
         await here.back_up()
-        plain = ChannelRestore._restore
-        during(monkeypatch, ChannelRestore, "_restore", before=appear)
+        plain = ChannelRestores._restore
+        during(monkeypatch, ChannelRestores, "_restore", before=appear)
         if is_own:
             assert await bring_back(here, service, "t=copy") == {"copy": None}
         else:

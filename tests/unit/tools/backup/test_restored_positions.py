@@ -7,7 +7,7 @@ from tests.unit.tools.backup.test_parts import bring_back, serving
 
 import woodpecker as wp
 from woodpecker.testing.virtual import on_virtual_time
-from woodpecker.tools.backup import channels
+from woodpecker.tools.backup import channel_logs
 
 
 @pytest.mark.deep
@@ -49,9 +49,11 @@ async def test_positions_of_the_original_are_valid_up_to_the_end_of_its_own_log(
 async def test_a_channel_that_an_older_version_restored_accepts_its_originals_positions(
     monkeypatch,
 ):
-    save_fork = channels.save_fork
+    save_fork = channel_logs.save_fork
     # Versions up to 0.5.0 wrote the same fork without the originals.
-    monkeypatch.setattr(channels, "save_fork", lambda *args, **_: save_fork(*args, is_loss=False))
+    monkeypatch.setattr(
+        channel_logs, "save_fork", lambda *args, **_: save_fork(*args, is_loss=False)
+    )
     async with serving() as (here, service):
         orders = await service.native.create_channel("orders")
         sent = await send(orders, range(3))

@@ -11,7 +11,9 @@ from woodpecker.streaming.core.mirror import source
 from woodpecker.streaming.core.records import Life, VchannelRecord
 
 WRITING = RestoredLog(channel="a", vcid=7, log_id="first", term=1, started_ms=3 * LASTS_MS)
-ADOPTED, ABANDONED = (replace(WRITING, stage=one) for one in (Stage.ADOPTED, Stage.ABANDONED))
+ADOPTED, ABANDONED = (
+    replace(WRITING, channel="", stage=one) for one in (Stage.ADOPTED, Stage.ABANDONED)
+)
 TOPIC = VchannelRecord(
     name="a", vcid=7, pchannel="p40000", state=Life.CREATING, request="restore-1"
 )

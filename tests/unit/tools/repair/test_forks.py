@@ -119,5 +119,5 @@ def test_kafkas_consumers_learn_where_their_epoch_and_the_original_ended():
     assert TWO_FORKS.end_of_term(3, 8) == 0
     assert [RESTORED.originals_of(vcid) for vcid in (7, 8, 9)] == [{1: 6, 4: 15}, {2: 9}, {}]
     assert [RESTORED.restored_end(vcid) for vcid in (7, 8, 9)] == [40, 2, 0]
-    for change in ({"follows_other": True}, {"offsets": {}}):
+    for change in ({"follows_other": True}, {"unrelated": (7,)}, {"offsets": {}}):
         assert History((replace(RESTORED.forks[0], **change),)).restored_end(7) == 0

@@ -1,4 +1,4 @@
-"""How a running service takes in a channel that a restore has written into a new log.
+"""How a running service takes in the channels that a restore has written into a new log.
 
 The restore reserves the log's name in a record, and writes the log and the offsets of the groups.
 No client can see any of that, because it belongs to vcids that no channel has yet.
@@ -6,6 +6,9 @@ No client can see any of that, because it belongs to vcids that no channel has y
 - [C245] The coordinator stores the topic's record as CREATING, and only then marks the log as
   adopted. From then on it or its successor finishes the topic, with all partitions. A log is
   deleted only once it is marked as abandoned, and its topic is then never finished.
+- [C246] Several topics can share a log, and then appear together or not at all. The coordinator
+  stores the record of the first topic last, and only that topic adopts the log. Any other topic
+  that finds the log undecided abandons it, because some records may be missing.
 - The partitions have consecutive vcids in that log, whose checkpoint already lists them.
 
 Every change below is safe to repeat, as a compare-and-swap with an unknown outcome requires [L6].
@@ -34,10 +37,13 @@ class Stage(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoredLog:
-    """The log that a restore writes for one topic.
+    """The log that a restore writes.
 
     Attributes:
-        vcid: that of the topic's partition 0. No other attempt has the same.
+        channel: the name of its first topic, until the log is adopted or abandoned.
+        vcid: that of the first topic's partition 0.
+        more_vcids: how many of the next vcids are this attempt's too, or 0 if it has one topic. No
+            other attempt has any of them.
         term: the term of the pchannel's record, above all in the log [C130].
     """
 
@@ -47,6 +53,12 @@ class RestoredLog:
     term: int
     started_ms: int
     stage: Stage = Stage.WRITING
+    more_vcids: int = 0
+
+    @property
+    def vcids(self) -> range:
+        """The vcids among which those of its topics are."""
+        return range(self.vcid, self.vcid + self.more_vcids + 1)
 
 
 def is_superseded(found: RestoredLog, channel: str, now_ms: int) -> bool:
@@ -59,14 +71,16 @@ def is_superseded(found: RestoredLog, channel: str, now_ms: int) -> bool:
 
 
 def decided(found: RestoredLog, vcid: int, stage: Stage) -> RestoredLog:
-    """Adopt or abandon the log of the attempt with this vcid, unless that is decided [C245]."""
-    is_open = found.vcid == vcid and found.stage is Stage.WRITING
-    return replace(found, stage=stage) if is_open else found
+    """Adopt or abandon the log of the attempt with this vcid, unless that is decided [C245] [C246]."""
+    if vcid not in found.vcids or found.stage is not Stage.WRITING:
+        return found
+    # The record stays, and a deleted channel must not leave its name behind.
+    return replace(found, channel="", stage=stage if vcid == found.vcid else Stage.ABANDONED)
 
 
 def is_at(found: RestoredLog, vcid: int, stage: Stage) -> bool:
     """Whether the attempt with this vcid has the name, and is at this stage."""
-    return (found.vcid, found.stage) == (vcid, stage)
+    return vcid in found.vcids and found.stage is stage
 
 
 def reserved(

@@ -191,9 +191,9 @@ def add_holds(
             fold.holds.put((vcid, holder), source.holds.get((old, holder)) or Hold(0, 0, 0))
 
 
-def finish_growth(fold: Fold) -> None:
-    """Cut the partitions at their ends if the backup has a cut for only some of them [C960]."""
-    counts = {vcid: growth.last_count(fold.growths.of(vcid)) for vcid in fold.vchannels}
+def finish_growth(fold: Fold, vcids: Iterable[int]) -> None:
+    """Cut a topic's partitions at their ends if the backup has a cut for only some of them [C960]."""
+    counts = {vcid: growth.last_count(fold.growths.of(vcid)) for vcid in vcids}
     count = growth.unfinished(len(counts), counts.values())
     for vcid in [vcid for vcid, own in counts.items() if own < count]:
         fold.growths.add(vcid, GrowthCut(count, fold.next_seq - 1, fold.offsets[vcid].next))

@@ -38,6 +38,7 @@ class Fork:
         originals: for each vcid of a restored channel, the vcids that the partition had before,
             each with the seq at which its backup ended.
         follows_other: whether the last channel under the restored one's name was not its original.
+        unrelated: in a log with several restored channels, the vcids for which that holds.
     """
 
     seq: int
@@ -47,6 +48,7 @@ class Fork:
     is_loss: bool = False
     originals: dict[int, dict[int, int]] = field(default_factory=dict)
     follows_other: bool = False
+    unrelated: tuple[int, ...] = ()
 
 
 def term_after_restore(known: Iterable[int], now_us: int) -> int:
@@ -150,7 +152,9 @@ class History:
     def restored_end(self, vcid: int) -> int:
         """Return how many offsets a partition has in common with the last one of its name [C773]."""
         restores = (
-            fork for fork in self.forks if vcid in fork.originals and not fork.follows_other
+            fork
+            for fork in self.forks
+            if vcid in fork.originals and not (fork.follows_other or vcid in fork.unrelated)
         )
         return next((fork.offsets.get(vcid, 0) for fork in restores), 0)
 

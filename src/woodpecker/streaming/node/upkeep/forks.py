@@ -25,6 +25,7 @@ async def save_fork(
     is_loss: bool,
     originals: dict[int, dict[int, int]] | None = None,
     follows_other: bool = False,
+    unrelated: tuple[int, ...] = (),
 ) -> Fork:
     """Record that the log continues where ``fold`` ends. Raises: Unavailable, OutcomeUnknown."""
     fork = Fork(
@@ -35,6 +36,7 @@ async def save_fork(
         is_loss=is_loss,
         originals=originals or {},
         follows_other=follows_other,
+        unrelated=unrelated,
     )
     await put_fork(log, fork)
     return fork
