@@ -57,7 +57,7 @@ from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.moved_keys import GetErasure, ListMovedKeys
 from woodpecker.streaming.requests.newest import LocateLast
 from woodpecker.streaming.requests.parts import GetPart, PutPart
-from woodpecker.streaming.requests.queues import RedriveJobs
+from woodpecker.streaming.requests.queues import ListLetterSenders, RedriveJobs
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 
 # Who succeeds. Each of these users has just the grant of that name, and None has not logged in.
@@ -486,6 +486,7 @@ GRPC = {
     "RestoreGroup": (NO_USER, fixed(backup_requests.RestoreGroup(pchannel="p0", group="g"))),
     "RestoreShareGroup": (NO_USER, fixed(RESTORE_SHARE_GROUP)),
     "FinishRestore": (NO_USER, fixed(FINISH_RESTORE)),
+    "ListLetterSenders": (NO_USER, fixed(ListLetterSenders(pchannel="p0", dead_letters="d"))),
     "ListEnds": (NO_USER, fixed(ListEnds(pchannel="p0"))),
     "Reach": (NO_USER, fixed(requests.Reach())),
 }

@@ -62,6 +62,7 @@ from woodpecker.streaming.requests.moved_keys import (
     MovedKeys,
 )
 from woodpecker.streaming.requests.newest import LastRange, LocateLast
+from woodpecker.streaming.requests.queues import LetterSenders, ListLetterSenders
 from woodpecker.streaming.requests.retention import (
     DefaultRetention,
     GetDefaultRetention,
@@ -611,6 +612,10 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (
         ListEnds(pchannel="p0", after=4),
         PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
+    ),
+    (
+        ListLetterSenders(pchannel="p0", dead_letters="d"),
+        LetterSenders(partitions=["t:1"], queues=["q"]),
     ),
     (PauseLog(pchannel="p0", pause_ms=400), ConfirmedEnd(seq=9)),
     (

@@ -105,7 +105,7 @@ OTHERS = {
         DescribeMirrored, DescribeReplicas, DescribeTransaction, Discover, EndLoad, GetBroadcast,
         GetCommitted, GetDefaultRetention, GetPart, GetReadPoint, GetReadPoints, ListBroadcasts,
         ListChannels, ListCopiedGroups, ListCursors, ListEnds, ListHolds, ListQueues,
-        GetErasure, ListMovedKeys, ListSlowestGroups, Locate, LocateLast,
+        GetErasure, ListLetterSenders, ListMovedKeys, ListSlowestGroups, Locate, LocateLast,
         MeasureBacklog, Prove, Reach, ReportReplicas, ScrubLog, Status, SyncCatalog, VerifyTxn"""
     ),
     "kafka": _listed(

@@ -279,7 +279,8 @@ async def _ask_leader(
     state, needs = None, dict[str, list["Need"]]()
 
     async def of_mirrors(admin: AdminClient) -> list[Need]:
-        now_ms, topics = client.environment.runtime.now_us() // 1000, await admin.mirrors.topics()
+        topics = await admin.mirrors.topics(mirrors=True)
+        now_ms = client.environment.runtime.now_us() // 1000
         return mirror_needs(await mirrors_among(admin.mirrors, topics, now_ms), now_ms)
 
     async def check(what: str, finding: Awaitable[list[Need]]) -> None:

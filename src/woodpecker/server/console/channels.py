@@ -2,6 +2,7 @@
 
 import shlex
 from collections import defaultdict
+from itertools import batched
 from math import ceil
 
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
@@ -27,22 +28,44 @@ from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import ListChannels
+from woodpecker.streaming.requests import ListChannels, Locate
+
+NAMES_AT_ONCE = 1_000
 
 
 async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
     """List the channels that the user may see, by name"""
+    patterns, prefix = backend.reception.patterns_seen(), asked.prefix
     seen: list[ChannelInfo] = []
-    after, more = asked.after, True
-    while more and len(seen) < asked.limit:
-        request = ListChannels(prefix=asked.prefix, start_after=after, limit=asked.limit)
-        found = await backend.ask(request, "list channels")
-        seen += [info for info in found.channels if backend.reception.allows(Action.SEE, info.name)]
-        after, more = found.channels[-1].name if found.channels else "", found.more
+    # Whoever sees few channels must not cause a listing of all the others.
+    for begin in (pattern[:-1] for pattern in patterns if pattern.endswith("*")):
+        if len(seen) <= asked.limit and (begin.startswith(prefix) or prefix.startswith(begin)):
+            seen += await _seen_under(backend, max(begin, prefix, key=len), asked)
+    named = [one for one in patterns if one[-1] != "*" and one.startswith(prefix)]
+    for names in batched((one for one in named if one > asked.after), NAMES_AT_ONCE, strict=False):
+        found = await backend.ask(Locate(names=names), "list channels")
+        seen += [info for info in found.channels if not info.topic and _is_seen(backend, info)]
+    seen.sort(key=lambda info: info.name)
     shown = [_visible_part(backend, info) for info in seen[: asked.limit]]
     return answers.Channels(
-        channels=[_channel(backend, info) for info in shown], more=more or len(shown) < len(seen)
+        channels=[_channel(backend, info) for info in shown], more=len(shown) < len(seen)
     )
+
+
+async def _seen_under(backend: Backend, prefix: str, asked: Listing) -> list[ChannelInfo]:
+    """Return more than ``asked.limit`` channels with a prefix, or else all that are left."""
+    seen: list[ChannelInfo] = []
+    after, more = asked.after, True
+    while more and len(seen) <= asked.limit:
+        request = ListChannels(prefix=prefix, start_after=after, limit=asked.limit + 1)
+        found = await backend.ask(request, "list channels")
+        seen += [info for info in found.channels if _is_seen(backend, info)]
+        after, more = found.channels[-1].name if found.channels else "", found.more
+    return seen
+
+
+def _is_seen(backend: Backend, info: ChannelInfo) -> bool:
+    return backend.reception.allows(Action.SEE, info.name)
 
 
 async def describe_channel(backend: Backend, asked: OfPartition) -> answers.ChannelDetail:

@@ -8,7 +8,7 @@ from dataclasses import asdict
 
 from woodpecker.base.runtime.waves import both, in_pool
 from woodpecker.base.text import counted
-from woodpecker.errors import NotFound, WoodpeckerError
+from woodpecker.errors import WoodpeckerError
 from woodpecker.server.console import answers
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.letter_index import Contents, Source
@@ -20,8 +20,8 @@ from woodpecker.streaming.client.queues.state import QueueState
 from woodpecker.streaming.client.subscriptions.admin import Lag, sum_of
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.queues.dead_letters import DEFAULT_SUFFIX, NO_CHANNEL
-from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import ClusterState, ListChannels, ListQueues, Locate
+from woodpecker.streaming.requests import ClusterState, Locate
+from woodpecker.streaming.requests.queues import ListLetterSenders
 
 CACHED_MS = 10_000.0
 OVERVIEW_S, COUNT_S = 3.0, 0.2
@@ -263,27 +263,23 @@ async def _sources_in(backend: Backend, name: str) -> set[Source]:
 
 
 async def _senders_to(backend: Backend, target: str) -> tuple[set[Source], bool]:
-    """Return the queues with this dead-letter channel, and whether all channels were checked."""
+    """Return the queues with this dead-letter channel, and whether all logs were checked."""
     found = set[Source]()
 
-    async def look(info: ChannelInfo) -> None:
-        request = ListQueues(pchannel=info.pchannel, vcid=info.vcid)
-        with suppress(NotFound):
-            async with backend.service() as client:
-                listed = await ask_owner(client.environment, info.pchannel, request, "list queues")
-            name = info.topic or info.name
-            found.update((name, one.name) for one in listed.queues if one.dead_letters == target)
+    async def look(log: str) -> None:
+        request = ListLetterSenders(pchannel=log, dead_letters=target)
+        async with backend.service() as client:
+            listed = await ask_owner(client.environment, log, request, "list queues")
+        if names := sorted(set(listed.partitions)):
+            located = await backend.ask(Locate(names=names), "find queues")
+            topics = {info.name: info.topic or info.name for info in located.channels}
+            pairs = zip(listed.partitions, listed.queues, strict=True)
+            found.update((topics[name], queue) for name, queue in pairs if name in topics)
 
     with suppress(TimeoutError, WoodpeckerError):
         async with asyncio.timeout(SENDERS_S):
-            # Among many channels, the time may suffice only for those that are known to have queues.
-            if names := _with_letters(await backend.cluster())[:MOST_CHANNELS]:
-                likely = await backend.ask(Locate(names=names), "find queues")
-                await in_pool(look, likely.channels, AT_ONCE)
-            after, more = "", True
-            while more:
-                page = await backend.ask(ListChannels(start_after=after), "list channels")
-                await in_pool(look, page.channels, AT_ONCE)
-                after, more = page.channels[-1].name if page.channels else "", page.more
+            await in_pool(
+                look, [one.pchannel for one in (await backend.cluster()).pchannels], AT_ONCE
+            )
             return found, True
     return found, False

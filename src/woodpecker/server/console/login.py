@@ -93,6 +93,9 @@ class AccessPolicy(Protocol):
     def reads_everything(self, visitor: Visitor) -> bool:
         """Return whether the visitor may read every channel."""
 
+    def patterns_seen(self, visitor: Visitor) -> list[str]:
+        """Return sorted, non-overlapping patterns that include all channels that the visitor sees."""
+
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
         """Record in the audit log what the visitor did or was refused."""
 
@@ -150,6 +153,9 @@ class UsersOnly:
     def reads_everything(self, visitor: Visitor) -> bool:
         return self._authorizer.permissions(visitor or Principal()).reads_everything
 
+    def patterns_seen(self, visitor: Visitor) -> list[str]:
+        return self._authorizer.permissions(visitor or Principal()).patterns_seen()
+
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
         what = f"{what} {'to' if what == LOG_IN else 'in'} the console"
         self._authorizer.note(what, name, principal=visitor or Principal(), refused=refused)
@@ -187,6 +193,9 @@ class OwnerOnly:
 
     def reads_everything(self, visitor: Visitor) -> bool:
         return True
+
+    def patterns_seen(self, visitor: Visitor) -> list[str]:
+        return ["*"]
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
         """Do nothing, because access to one's own store is not audited."""
@@ -313,6 +322,11 @@ class Authenticator:
         """Return whether ``VISITOR`` may read every channel."""
         gate = self._find_gate()
         return gate.is_open or gate.reads_everything(VISITOR.get())
+
+    def patterns_seen(self) -> list[str]:
+        """Return sorted, non-overlapping patterns that include all channels that ``VISITOR`` sees."""
+        gate = self._find_gate()
+        return ["*"] if self.reads_everything() else gate.patterns_seen(VISITOR.get())
 
     def check_reads_everything(self, log: str) -> None:
         """Check that ``VISITOR`` may read every channel, as reading a log of the service requires.

@@ -194,11 +194,14 @@ async def _channels(backend: Backend, store: Client) -> tuple[int, list[Need]]:
     """Return the number of channels, and what their mirrors and replicas need."""
     async with backend.service() as client:
         mirrors, now_ms = Mirrors(client.environment), backend.runtime.now_us() // 1000
-        topics = await mirrors.topics()
+        topics = await mirrors.topics(mirrors=True)
+        # The listing has waited for the catalog, so only an older coordinator, whose listing is
+        # complete, gives no number.
+        count = (await backend.ask(DescribeCluster(), "count the channels")).channels
         found, of_replicas = await both(
             mirrors_among(mirrors, topics, now_ms), find_replica_needs(client.environment, store)
         )
-        return len(topics), mirror_needs(found, now_ms) + of_replicas
+        return count or len(topics), mirror_needs(found, now_ms) + of_replicas
 
 
 async def history(backend: Backend, _: Asked) -> History:

@@ -15,6 +15,7 @@ from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.coordinator.census import Census
 from woodpecker.streaming.coordinator.changing import (
     Changes,
 )
@@ -133,6 +134,7 @@ class ChannelManager:
         self._cover_due_ms: dict[str, float] = {}
         self._announce = announce
         self.catalog = ChannelCatalog(context, self._adopt)
+        self.census = Census(self.catalog)
         self._topic_notes = TopicNotes(context, self.catalog)
         self._jobs = Jobs(context.runtime, at_once=FINISH_AT_ONCE)
         self.deletions = Deletions(
@@ -205,9 +207,10 @@ class ChannelManager:
         await self.catalog.wait_loaded()
         if not request.start_after:
             await self.catalog.confirm_all(request.prefix)
+        under = self.census.mirrors if request.mirrors else self.catalog.under
         wanted = (
             record
-            for record in self.catalog.under(request.prefix, request.start_after)
+            for record in under(request.prefix, request.start_after)
             if record.state is Life.ACTIVE and (request.parts or not record.topic)
         )
         found = list(islice(wanted, limit + 1))

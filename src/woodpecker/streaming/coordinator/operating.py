@@ -10,6 +10,7 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.codec.records import NODES, POLICY
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
+from woodpecker.streaming.coordinator.census import Census
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.examining import Examiner
 from woodpecker.streaming.coordinator.membership import Membership
@@ -52,6 +53,7 @@ class Operations:
         rebalancer: Rebalancer,
         examiner: Examiner,
         erasure_fault: Callable[[], str],
+        census: Census,
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
@@ -64,6 +66,7 @@ class Operations:
         self._rebalancer = rebalancer
         self._examiner = examiner
         self._erasure_fault = erasure_fault
+        self._census = census
 
     async def describe(self, request: DescribeCluster) -> ClusterState:
         """The service at a glance."""
@@ -87,6 +90,7 @@ class Operations:
             broken_links=self._examiner.broken_links,
             store_fault=self._examiner.store_fault,
             erasure_fault=self._erasure_fault(),
+            channels=self._census.count(),
         )
 
     async def move(self, request: Move) -> Done:

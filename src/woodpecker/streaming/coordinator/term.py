@@ -135,6 +135,7 @@ class CoordinatorTerm:
             self.rebalancer,
             self.examiner,
             lambda: self.erasures.fault,
+            self.channels.census,
         )
         return {
             requests.Locate: self.channels.locate,

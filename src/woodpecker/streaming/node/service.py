@@ -65,6 +65,7 @@ from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
 from woodpecker.streaming.node.queues.opening import open_shared
 from woodpecker.streaming.node.queues.redrive_access import RedriveAccess
 from woodpecker.streaming.node.queues.requests import QueueRequests
+from woodpecker.streaming.node.queues.senders import list_letter_senders
 from woodpecker.streaming.node.queues.work_stream import WorkStream
 from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.streaming.node.read.backlogs import measure_backlog
@@ -109,6 +110,7 @@ from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroup
 from woodpecker.streaming.requests.moved_keys import GetErasure, ListMovedKeys
 from woodpecker.streaming.requests.newest import LocateLast
 from woodpecker.streaming.requests.parts import GetPart, PutPart
+from woodpecker.streaming.requests.queues import ListLetterSenders
 from woodpecker.streaming.requests.replicas import MeasureBacklog
 from woodpecker.streaming.requests.splits import SplitLog
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
@@ -133,6 +135,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     FinishPartition: finish_partition,
     GetErasure: report_erasure,
     GuardPartition: guard_partition,
+    ListLetterSenders: list_letter_senders,
     ListMovedKeys: list_moved_keys,
     ListEnds: list_ends,
     ListSlowestGroups: list_slowest_groups,

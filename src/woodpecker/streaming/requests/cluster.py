@@ -227,6 +227,7 @@ class ListChannels(Request["Channels"]):
     start_after: str = ""
     limit: int = 1000
     parts: bool = False
+    mirrors: bool = False  # only those; versions up to 0.7.0 list the others too
 
 
 @declare(Service.COORDINATOR, needs=Action.OPERATE)
@@ -298,6 +299,7 @@ class ClusterState:
     broken_links: Sequence[BrokenLink] = ()
     store_fault: str = ""  # the store's answer, if the probes of all members fail
     erasure_fault: str = ""  # what keeps the bytes of deleted channels, if an erasure is overdue
+    channels: int | None = None  # their number, unless they are loading or the version is older
 
 
 @declare(Service.COORDINATOR, needs=Action.OPERATE, audit="move pchannel")

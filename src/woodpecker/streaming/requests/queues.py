@@ -179,3 +179,20 @@ class RedriveJobs(Request[JobsRedriven]):
 
 
 QueueRequest = ListQueues | CreateQueue | ChangeQueue | ResetQueue | RemoveQueue | RedriveJobs
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LetterSenders:
+    """Queues, as columns with the name of each one's partition and its own."""
+
+    partitions: Sequence[str] = ()
+    queues: Sequence[str] = ()
+
+
+@declare(Service.MANAGER, needs=Callers.MEMBERS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListLetterSenders(Request[LetterSenders]):
+    """Lists the queues of a whole log that have this dead-letter channel."""
+
+    pchannel: str
+    dead_letters: str

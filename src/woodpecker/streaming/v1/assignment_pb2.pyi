@@ -376,16 +376,18 @@ class DeleteChannelRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., vcid: _Optional[int] = ..., unchanged_since: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., origin: _Optional[_Union[_values_pb2.PartitionId, _Mapping]] = ..., erase: bool = ...) -> None: ...
 
 class ListChannelsRequest(_message.Message):
-    __slots__ = ("prefix", "start_after", "limit", "parts")
+    __slots__ = ("prefix", "start_after", "limit", "parts", "mirrors")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     START_AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
+    MIRRORS_FIELD_NUMBER: _ClassVar[int]
     prefix: str
     start_after: str
     limit: int
     parts: bool
-    def __init__(self, prefix: _Optional[str] = ..., start_after: _Optional[str] = ..., limit: _Optional[int] = ..., parts: bool = ...) -> None: ...
+    mirrors: bool
+    def __init__(self, prefix: _Optional[str] = ..., start_after: _Optional[str] = ..., limit: _Optional[int] = ..., parts: bool = ..., mirrors: bool = ...) -> None: ...
 
 class DescribeClusterRequest(_message.Message):
     __slots__ = ()
@@ -454,7 +456,7 @@ class PchannelInfo(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., log: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., waits_for: _Optional[str] = ..., status: _Optional[_Union[_manager_pb2.PchannelStatus, _Mapping]] = ..., mode: _Optional[str] = ...) -> None: ...
 
 class ClusterState(_message.Message):
-    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault", "hot_partitions", "needs_more_logs", "last_rebalance", "broken_links", "store_fault", "erasure_fault")
+    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault", "hot_partitions", "needs_more_logs", "last_rebalance", "broken_links", "store_fault", "erasure_fault", "channels")
     COORDINATOR_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
@@ -470,6 +472,7 @@ class ClusterState(_message.Message):
     BROKEN_LINKS_FIELD_NUMBER: _ClassVar[int]
     STORE_FAULT_FIELD_NUMBER: _ClassVar[int]
     ERASURE_FAULT_FIELD_NUMBER: _ClassVar[int]
+    CHANNELS_FIELD_NUMBER: _ClassVar[int]
     coordinator: str
     epoch: int
     features: int
@@ -485,7 +488,8 @@ class ClusterState(_message.Message):
     broken_links: _containers.RepeatedCompositeFieldContainer[BrokenLink]
     store_fault: str
     erasure_fault: str
-    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ..., needs_more_logs: bool = ..., last_rebalance: _Optional[_Union[PastRebalance, _Mapping]] = ..., broken_links: _Optional[_Iterable[_Union[BrokenLink, _Mapping]]] = ..., store_fault: _Optional[str] = ..., erasure_fault: _Optional[str] = ...) -> None: ...
+    channels: int
+    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ..., needs_more_logs: bool = ..., last_rebalance: _Optional[_Union[PastRebalance, _Mapping]] = ..., broken_links: _Optional[_Iterable[_Union[BrokenLink, _Mapping]]] = ..., store_fault: _Optional[str] = ..., erasure_fault: _Optional[str] = ..., channels: _Optional[int] = ...) -> None: ...
 
 class PastRebalance(_message.Message):
     __slots__ = ("at_ms", "reason", "changes")

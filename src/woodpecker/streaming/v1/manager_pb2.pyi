@@ -795,3 +795,19 @@ class SetHoldRequest(_message.Message):
     position: _values_pb2.Position
     trim: bool
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., replica: _Optional[str] = ..., is_whole: bool = ..., seen: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., trim: bool = ...) -> None: ...
+
+class ListLetterSendersRequest(_message.Message):
+    __slots__ = ("pchannel", "dead_letters")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    dead_letters: str
+    def __init__(self, pchannel: _Optional[str] = ..., dead_letters: _Optional[str] = ...) -> None: ...
+
+class LetterSenders(_message.Message):
+    __slots__ = ("partitions", "queues")
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    QUEUES_FIELD_NUMBER: _ClassVar[int]
+    partitions: _containers.RepeatedScalarFieldContainer[str]
+    queues: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, partitions: _Optional[_Iterable[str]] = ..., queues: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -94,11 +94,15 @@ class Mirrors:
         """Change a topic's settings, or add partitions, which are mirrored from the start."""
         return await ask_coordinator(self._env, request, f"change {request.name!r}", changes=True)
 
-    async def topics(self) -> list[Channel]:
-        """Return all topics that the user may see. ``source_of`` tells which are mirrored."""
+    async def topics(self, *, mirrors: bool = False) -> list[Channel]:
+        """Return all topics that the user may see. ``source_of`` tells which are mirrored.
+
+        Args:
+            mirrors: the others may be left out.
+        """
         found: list[Channel] = []
         while True:
-            request = ListChannels(start_after=found[-1].name if found else "")
+            request = ListChannels(start_after=found[-1].name if found else "", mirrors=mirrors)
             page = await ask_coordinator(self._env, request, "list the topics")
             found += page.channels
             if not (page.more and page.channels):

@@ -4,7 +4,16 @@ import asyncio
 import logging
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Collection,
+    Container,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -102,6 +111,7 @@ class Replicas:
         self._unread: set[int] = set()  # the vcids of hidden logs that are yet to be read
         self._jobs = Jobs(context.runtime, at_once=JOBS_AT_ONCE)
         self._has_work = asyncio.Event()
+        self._names: dict[int, str] = {}  # by vcid, of the channels that were last described
         self._scanned = asyncio.Event()
         self._heard_since_ms = context.runtime.monotonic_ms()
         self._counted_by: Rules | None = None  # None once a size has changed
@@ -314,14 +324,24 @@ class Replicas:
         await self._wait_for_scan()
         known, count = {*self._channels, *self._nodes, *self._unread}, 0
         page: list[VchannelRecord] = []
-        for topic in self._catalog.under("", request.start_after) if known else ():
-            if topic.vcid in known and topic.state is Life.ACTIVE:
+        for topic in self._topics_of(known):
+            if topic.name > request.start_after and topic.state is Life.ACTIVE:
                 if count >= DESCRIBED_AT_ONCE:
                     found = await self._described(page)
                     return requests.ReplicaInfos(replicas=found, continues_after=page[-1].name)
                 page.append(topic)
                 count += max(1, len(self._nodes.get(topic.vcid, ())))
         return requests.ReplicaInfos(replicas=await self._described(page))
+
+    def _topics_of(self, vcids: Collection[int]) -> list[VchannelRecord]:
+        """Return these channels' records by name. Only a new vcid takes a pass over all."""
+        channels = self._catalog.channels
+        if all(vcid in self._names for vcid in vcids):
+            self._names = {vcid: self._names[vcid] for vcid in vcids}
+        else:
+            self._names = {one.vcid: one.name for one in channels.values() if one.vcid in vcids}
+        found = filter(None, map(channels.get, sorted(set(self._names.values()))))
+        return [topic for topic in found if topic.vcid in vcids]
 
     async def _wait_for_scan(self) -> None:
         with suppress(TimeoutError):
