@@ -133,6 +133,11 @@ plain(
     channels,
 )
 plain("StreamingClient.delete_channel", lambda it, n: it.client.delete_channel(f"c{n}"), channels)
+plain(
+    "StreamingClient.delete_channels",
+    lambda it, n: it.client.delete_channels(prefix=f"c{n}"),
+    channels,
+)
 plain("StreamingClient.broadcast", lambda it, n: it.client.broadcast(["t"], b"a", key=f"k{n}"))
 
 plain("Channel.read_point", lambda it, n: it.channel.partition(n).read_point())

@@ -237,6 +237,7 @@ class StreamingClient(Shown, Handle):
     list_channels = mirror(client_module.StreamingClient.list_channels)
     replicas = mirror(client_module.StreamingClient.replicas)
     delete_channel = mirror(client_module.StreamingClient.delete_channel)
+    delete_channels = mirror(client_module.StreamingClient.delete_channels)
     broadcast = mirror(client_module.StreamingClient.broadcast)
 
 

@@ -304,7 +304,8 @@ _INTERNAL = (
     _internal(
         "Changes that are under way",
         {
-            "VchannelRecord": "deletion is_policy_unsettled growing_to",
+            "VchannelRecord": "deletion deleted_ms is_policy_unsettled growing_to",
+            "CatalogHead": "intents",
             "BroadcastRecord": "payload resources reason",
             "BroadcastKey": "before",
             "Counters": "unfinished",
@@ -320,6 +321,7 @@ _INTERNAL = (
         {
             "PchannelRecord": "log_id term epoch",
             "VchannelRecord": "epoch first_epoch",
+            "CatalogHead": "floors",
             "Counters": "epoch next_vcid",
             "ReplicaRecord": "next_number",
             "Fold": "next_seq last_tick limit term incarnation is_closed",
@@ -330,7 +332,7 @@ _INTERNAL = (
         "Figures and indexes that follow from the rest",
         {
             "VchannelRecord": "pchannel",
-            "CatalogHead": "epoch writes pages pending is_checked",
+            "CatalogHead": "epoch writes pages pending is_checked is_swept removing",
             "CatalogPage": "token channels large",
             "CheckpointsRecord": "checkpoints reserve has_archive",
             "SettingsNote": "kafka defaults splits",

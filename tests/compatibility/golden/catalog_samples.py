@@ -7,6 +7,7 @@ from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
     ErasureRecord,
+    Floors,
     Life,
     PchannelRecord,
     TopicDefaults,
@@ -15,6 +16,21 @@ from woodpecker.streaming.core.records import (
 
 CATALOG_HEAD = CatalogHead(
     epoch=3, writes=9, pages=((1, "0123456789ab"), (0, "")), pending=("new",), is_checked=True
+)
+# These two belong to feature level 12.
+SWEEPING_HEAD = CatalogHead(
+    epoch=3,
+    writes=10,
+    pages=(),
+    pending=("new",),
+    is_checked=True,
+    intents=(VchannelRecord(name="new", vcid=9, pchannel="p1", state=Life.CREATING),),
+    is_swept=True,
+    floors=Floors(vcid=7, epoch=4),
+    removing=("old",),
+)
+TOMBSTONE = VchannelRecord(
+    name="old", vcid=7, pchannel="p0", state=Life.DELETED, deletion="r2", deleted_ms=1_000
 )
 CATALOG_PAGE = CatalogPage(
     token="0123456789ab",

@@ -44,6 +44,8 @@ from tests.compatibility.golden.catalog_samples import (
     RECREATED_VCHANNEL,
     RESTORE,
     RESTORED_LOG,
+    SWEEPING_HEAD,
+    TOMBSTONE,
     TOPIC_DEFAULTS,
 )
 from tests.kit.conformance import replica_requests
@@ -800,6 +802,16 @@ JSON = [
         file="stream-erasure.v1.json",
         make=lambda: stream_records.encode(ERASURE, nonce="5" * 32),
         value=ERASURE,
+    ),
+    Golden(
+        file="stream-catalog-head-sweeping.v1.json",
+        make=lambda: stream_records.encode(SWEEPING_HEAD, nonce="5" * 32),
+        value=SWEEPING_HEAD,
+    ),
+    Golden(
+        file="stream-vchannel-tombstone.v1.json",
+        make=lambda: stream_records.encode(TOMBSTONE, nonce="5" * 32),
+        value=TOMBSTONE,
     ),
     Golden(
         file="stream-defaults.v1.json",

@@ -85,6 +85,12 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-catalog-head.v1.json": partial(
         stream_records.decode, type_=CatalogHead, where="golden"
     ),
+    "stream-catalog-head-sweeping.v1.json": partial(
+        stream_records.decode, type_=CatalogHead, where="golden"
+    ),
+    "stream-vchannel-tombstone.v1.json": partial(
+        stream_records.decode, type_=VchannelRecord, where="golden"
+    ),
     "stream-catalog-page.v1.json": partial(
         stream_records.decode, type_=CatalogPage, where="golden"
     ),

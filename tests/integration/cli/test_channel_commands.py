@@ -126,6 +126,21 @@ def test_channels_are_listed_with_their_sizes(cli, channel) -> None:
     assert found["stored_bytes"] == cli.json("channel", "describe", channel)["stored_bytes"] >= 10
 
 
+def test_channels_are_deleted_by_their_prefix_after_a_question(cli) -> None:
+    cli.ok("channel", "create", "tenant.1", "tenant.2", "tenants")
+    cli.ok("channel", "create", "tenant.3", "--protected")
+    delete = ("channel", "delete", "--prefix")
+    assert "--yes to delete 3 channels (tenant.1, tenant.2," in cli.fails(3, *delete, "tenant.")
+    assert "empty prefix" in cli.fails(3, *delete, "", "--yes")
+    assert "excludes NAME" in cli.fails(3, *delete, "tenant.", "tenants", "--yes")
+    assert "but not tenant.3" in cli.fails(3, *delete, "tenant.", "--yes")
+    cli.ok("channel", "alter", "tenant.3", "--no-protected")
+    assert cli.json(*delete, "tenant.", "--yes")["deleted"] == ["tenant.3"]
+    assert "no channel starts with" in cli.fails(4, *delete, "tenant.", "--yes")
+    assert cli.json(*delete, "tenant.", "--missing-ok")["deleted"] == []
+    cli.ok("channel", "describe", "tenants")
+
+
 def test_a_compacted_channel_is_shown_without_ambiguity(cli, channel) -> None:
     name = f"{channel}-state"
     assert "contradict" in cli.fails(3, "channel", "create", name, "--compact", "--no-compact")

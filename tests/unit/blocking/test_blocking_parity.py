@@ -257,6 +257,7 @@ def scenario(client, partitions):
     yield from finish(client)
     yield [made.name for made in client.create_channels(["x", "y"])]
     yield sorted(client.broadcast(["x", "y"], b"schema", key="k"))
+    yield client.delete_channels(prefix="y")
     yield client.delete_channel("x"), client.list_channels(), client.close()
 
 

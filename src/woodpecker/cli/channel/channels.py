@@ -11,6 +11,7 @@ import typer
 from woodpecker.base.host.local_paths import read_small
 from woodpecker.base.text import decode_text, lines_of_text, one_line
 from woodpecker.cli.channel import policy
+from woodpecker.cli.channel.deleting import delete_under
 from woodpecker.cli.channel.sizes import print_sizes
 from woodpecker.cli.common import confirming
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
@@ -562,7 +563,16 @@ def _cursor(state: CursorState) -> dict[str, Any]:
 
 def delete(
     ctx: typer.Context,
-    name: ChannelName,
+    name: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[NAME]", help="The name of the channel.", autocompletion=channel_names
+        ),
+    ] = None,
+    prefix: Annotated[
+        str | None,
+        typer.Option(metavar="TEXT", help="Delete all channels whose names start with this."),
+    ] = None,
     yes: Yes = False,
     missing_ok: Annotated[
         bool, typer.Option("--missing-ok", help="Succeed if the channel does not exist.")
@@ -583,6 +593,13 @@ def delete(
     """Delete a channel with all its messages, subscriptions and replicas' snapshots."""
     session: Session = ctx.obj
     session.writable()
+    if prefix is not None:
+        if (name, if_number, unchanged_since) != (None, None, None):
+            raise InvalidRequest("--prefix excludes NAME, --if-number and --unchanged-since")
+        delete_under(session, prefix, yes=yes, missing_ok=missing_ok, erase=erase)
+        return
+    if name is None:
+        raise InvalidRequest("give the NAME of a channel, or --prefix")
     since = ... if unchanged_since is None else unchanged_since
     holders: list[str] = []
     if confirming.can_ask() and not yes:

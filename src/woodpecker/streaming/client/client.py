@@ -421,6 +421,23 @@ class StreamingClient:
             if not missing_ok:
                 raise
 
+    async def delete_channels(self, *, prefix: str, erase: bool = False) -> list[str]:
+        """Delete all channels that ``list_channels(prefix)`` returns, and return their sorted names.
+
+        After an error, some may be deleted. The call is safe to repeat.
+
+        Args:
+            prefix: The start of their names. It must not be empty.
+            erase: As in ``delete_channel``. It also covers what an interrupted call has deleted.
+        Raises:
+            InvalidRequest: The prefix is empty. Or some channels are left, because they are
+                protected or you may not delete them. All others are deleted.
+            Conflict: New channels with this prefix keep appearing.
+            Unavailable, OutcomeUnknown: The service did not answer.
+        """
+        self._check()
+        return await deleting.delete_under(self._env, prefix, erase=erase)
+
     async def broadcast(
         self,
         channels: Iterable[str],

@@ -1,15 +1,24 @@
 """Asks the coordinator to delete channels."""
 
+from collections.abc import Container
+from contextlib import suppress
 from dataclasses import replace
 from types import EllipsisType
 
-from woodpecker.errors import InvalidRequest
+from woodpecker.base.runtime.waves import in_pool
+from woodpecker.base.text import counted, first_few
+from woodpecker.errors import Conflict, InvalidRequest, NotFound
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.write.conditions import Since, condition_of
 from woodpecker.streaming.core.features import GUARDED_DELETIONS, needs_level
 from woodpecker.streaming.core.values import Position
-from woodpecker.streaming.requests import DeleteChannel, Locate
+from woodpecker.streaming.requests import Channel, DeleteChannel, ListChannels, Locate
+
+DELETE_AT_ONCE = 128
+PASSES = 3
+NO_VCID = (1 << 63) - 1  # no channel has it
 
 
 async def delete(
@@ -25,6 +34,61 @@ async def delete(
     elif erase:
         await _require_level(env, "erase")
     await ask_coordinator(env, request, f"delete channel {name!r}", changes=True)
+
+
+async def delete_under(env: Environment, prefix: str, *, erase: bool) -> list[str]:
+    """Delete the channels with a prefix. Raises: as ``StreamingClient.delete_channels``."""
+    check_prefix(prefix)
+    if erase:
+        await _require_level(env, "erase")
+    deleted: dict[str, int] = {}
+    refused: dict[str, InvalidRequest] = {}
+
+    async def delete_one(info: Channel) -> None:
+        try:
+            # The vcid spares a successor, which the next pass deletes as a channel of its own.
+            await delete(env, info.name, info.vcid, ..., erase=False)
+            deleted[info.name] = info.vcid
+        except NotFound:
+            pass
+        except InvalidRequest as error:
+            refused[info.name] = error
+
+    left = await _listed(env, prefix, refused)
+    for _ in range(PASSES):
+        if left:
+            await in_pool(delete_one, left, DELETE_AT_ONCE)
+            left = await _listed(env, prefix, refused)
+    if erase:
+        # One erasure covers all that is deleted, also by an earlier call that was interrupted.
+        name, vcid = next(iter(deleted.items()), (prefix, NO_VCID))
+        with suppress(NotFound):
+            await delete(env, name, vcid, ..., erase=True)
+    done = f"deleted {counted(len(deleted), 'channel')} with the prefix {prefix!r}"
+    if refused:
+        names = sorted(refused)
+        raise InvalidRequest(f"{done}, but not {first_few(names)}: {refused[names[0]]}")
+    if left:
+        new = first_few([info.name for info in left])
+        raise Conflict(f"{done}, but new ones keep appearing, such as {new}: stop their creator")
+    return sorted(deleted)
+
+
+def check_prefix(prefix: str) -> None:
+    """Refuse a prefix that would match every channel, or none. Raises: InvalidRequest."""
+    if prefix == "":
+        raise InvalidRequest("an empty prefix would delete every channel: give a longer one")
+    check_name(prefix, "prefix of a channel")
+
+
+async def _listed(env: Environment, prefix: str, skipped: Container[str]) -> list[Channel]:
+    found: list[Channel] = []
+    while True:
+        request = ListChannels(prefix=prefix, start_after=found[-1].name if found else "")
+        page = await ask_coordinator(env, request, "list channels")
+        found += page.channels
+        if not page.more:
+            return [info for info in found if info.name not in skipped]
 
 
 async def _require_level(env: Environment, what: str) -> None:

@@ -2,19 +2,31 @@
 
 import asyncio
 import logging
+import math
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from weakref import WeakValueDictionary
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.shared import SharedCall
-from woodpecker.base.runtime.waves import in_waves
-from woodpecker.errors import Unavailable, WoodpeckerError
+from woodpecker.base.runtime.waves import in_waves, together
+from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec.records import COORDINATOR, VCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.channels.catalog import CatalogVersion, ChangeList
+from woodpecker.streaming.core.channels.tombstones import DOUBT_MS, demoted, is_stray
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.metadata.catalog import (
     RECORDS_AT_ONCE,
@@ -48,12 +60,17 @@ class ChannelCatalog:
 
     Attributes:
         watchers: are called with the earlier and with the later form of each record that changes.
+        on_tombstone: is called with the name of each tombstone that is written or found.
+        snapshot: keeps the head and the pages.
+        unwritable: until when each record may be hit by a removal, on the monotonic clock [C177].
     """
 
     def __init__(
         self, context: CoordinatorContext, on_surprise: Callable[[VchannelRecord], None]
     ) -> None:
         self.watchers: list[Callable[[VchannelRecord], None]] = []
+        self.on_tombstone: Callable[[str], None] = lambda _: None
+        self.unwritable: dict[str, float] = {}
         self._context = context
         self._records = context.records
         self._runtime = context.runtime
@@ -61,7 +78,7 @@ class ChannelCatalog:
         self._channels: dict[str, VchannelRecord] = {}
         self._sorted: list[str] = []
         self._changes = ChangeList(context.epoch)
-        self._snapshot = CatalogSnapshot(
+        self.snapshot = CatalogSnapshot(
             context.records, context.runtime, context.epoch, self._channels, self._replaced
         )
         self._loaded = asyncio.Event()
@@ -84,11 +101,16 @@ class ChannelCatalog:
         found = None
         while found is None:
             try:
-                found = await self._snapshot.claim()
+                found = await self.snapshot.claim()
                 found = await listed_channels(self._records) if found is None else found
             except WoodpeckerError as error:
                 _log.warning("the channels cannot be loaded yet: %s", error)
                 await backoff.pause()
+        until_ms = self._runtime.monotonic_ms() + DOUBT_MS
+        self.unwritable = dict.fromkeys(self.snapshot.inherited.removing, until_ms)
+        if self.snapshot.inherited.intents:
+            # The predecessor may have stored their records and not their stamp [C450].
+            await self._context.stamps.stamp_if_possible()
         self._sorted = sorted(found)
         self._channels.update((name, found[name]) for name in self._sorted)
         self._changes = ChangeList(self._context.epoch, self._sorted)
@@ -99,7 +121,7 @@ class ChannelCatalog:
 
         Raises: Unavailable, OutcomeUnknown.
         """
-        snapshot, now_ms = self._snapshot, self._runtime.monotonic_ms()
+        snapshot, now_ms = self.snapshot, self._runtime.monotonic_ms()
         await in_waves(self._resolve, sorted(self._in_doubt), RECORDS_AT_ONCE)
         await snapshot.save_if_due()
         if not snapshot.is_checked and now_ms >= self._begun_ms + LIST_AGAIN_MS:
@@ -109,15 +131,22 @@ class ChannelCatalog:
     async def purge(self) -> None:
         """Remove the deleted channels from the whole snapshot now. Raises: Unavailable."""
         await self.wait_loaded()
-        await self._snapshot.purge()
+        await self.snapshot.purge()
 
     async def _resolve(self, name: str) -> None:
         """Find out what became of a write whose outcome is unknown, and keep it from landing later."""
         async with self._turn(name):
             if name in self._in_doubt:
-                self._note_found(name, await fence(self._records, name))
+                if (intent := self.snapshot.intents.get(name)) is not None:
+                    await self._context.stamps.check(needs_bucket=False)
+                    await self._context.stamps.stamp(needs_bucket=False)
+                self.snapshot.expect_tombstone()
+                found = await fence(self._records, name, intent, self._copy_of(name))
+                self._note_found(name, found)
+                if found is not None and found.state is Life.DELETED:
+                    self.on_tombstone(name)
                 self._in_doubt.remove(name)
-                self._snapshot.end_write(name)
+                self.snapshot.end_write(name)
 
     async def _list_again(self) -> None:
         found = await listed_channels(self._records)
@@ -223,13 +252,112 @@ class ChannelCatalog:
         """Read a record or tombstone from the store. Raises: as ``StreamRecords.load``."""
         key = VCHANNELS.key(name)
         await self.wait_loaded()
+        if name in self.snapshot.intents:
+            await self._resolve(name)
         seen = await self._records.load(key)
         if _unless_deleted(seen.record) != self._channels.get(name):
             # Versions have no order, so only a read between two writes is known to be the newest.
             async with self._turn(name):
-                seen = await self._records.load(key)
+                seen = await self._corrected(name, await self._records.load(key))
                 self._note_found(name, seen.record)
         return seen
+
+    def _copy_of(self, name: str) -> VchannelRecord | None:
+        """Return what to store if a record is missing, which only a removal explains [C177]."""
+        return self._channels.get(name) if self.snapshot.head.floors.vcid else None
+
+    async def _corrected(self, name: str, seen: Seen[VchannelRecord]) -> Seen[VchannelRecord]:
+        """Undo what a replaced coordinator has done after the tombstone was gone [C176] [C177]."""
+        found, floors = seen.record, self.snapshot.head.floors
+        is_known = name in self._channels or name in self._in_doubt
+        if found is None:
+            wanted = self._copy_of(name)
+        else:
+            wanted = demoted(found) if not is_known and is_stray(found, floors) else None
+        if wanted is None:
+            return seen
+        await self._context.stamps.check()
+        _log.warning("the record of channel %r is corrected after a late request", name)
+        stored = await self._records.change(
+            VCHANNELS.key(name),
+            lambda now: wanted if now is None or now == found else now,
+            seen=seen,
+            before_write=partial(self._begin, name),
+        )
+        self._in_doubt.discard(name)
+        self.snapshot.end_write(name, stored.version)
+        return Seen(record=stored.record, version=stored.version)
+
+    async def create(
+        self,
+        new: VchannelRecord,
+        seen: Seen[VchannelRecord],
+        *,
+        prepare: Callable[[], Awaitable[None]],
+        confirm: Callable[[], Awaitable[None]],
+        on_nothing_done: Callable[[], None],
+    ) -> Stored[VchannelRecord] | None:
+        """Create a channel through an intent, and write its record only once, as active [C174].
+
+        Args:
+            seen: its tombstone, or that there is none.
+            prepare: is awaited between the intent and the record.
+            confirm: is awaited meanwhile. The channel is visible once both have ended.
+            on_nothing_done: is called before an error that leaves no trace of the channel.
+
+        Returns: None if nothing was done, and the caller must write the record as CREATING.
+        Raises: Unavailable: nothing was done. OutcomeUnknown, Refused: it will be finished.
+        """
+        name, active, stored = new.name, replace(new, state=Life.ACTIVE), None
+
+        async def store() -> None:
+            nonlocal stored
+            await prepare()
+            stored = await self._records.change(
+                VCHANNELS.key(name), lambda now: self._unless_replaced(now, seen, active), seen=seen
+            )
+
+        async with self._turn(name), self._writes:
+            is_taken = name in self._channels or name in self._in_doubt or name in self.unwritable
+            if is_taken or not self.snapshot.takes_intent(new):
+                return None
+            try:
+                await self.snapshot.intend(new)
+                await together(lambda step: step(), (store, confirm))
+            except BaseException as error:
+                if name not in self.snapshot.intents:
+                    on_nothing_done()
+                    raise
+                self._in_doubt.add(name)
+                if isinstance(error, Unavailable | StoreRefused):
+                    raise unfinished(name, error) from error
+                raise
+            assert stored is not None
+            self._note(name, stored.record)
+            self.snapshot.end_write(name, stored.version)
+            return stored
+
+    @staticmethod
+    def _unless_replaced(
+        now: VchannelRecord | None, seen: Seen[VchannelRecord], active: VchannelRecord
+    ) -> VchannelRecord:
+        # A successor would have stored the intent, and a tombstone may have been removed or trimmed.
+        is_free = now is None or (seen.record is not None and now.vcid == seen.record.vcid)
+        if not is_free and now != active:
+            raise Unavailable(f"the record of channel {active.name!r} was changed meanwhile")
+        return active
+
+    @asynccontextmanager
+    async def undisturbed(self, names: Iterable[str]) -> AsyncIterator[list[str]]:
+        """Yield those names that have no channel and no write, and keep it so meanwhile."""
+        async with AsyncExitStack() as turns:
+            held = []
+            for name in names:
+                if not (turn := self._turn(name)).locked():
+                    await turns.enter_async_context(turn)
+                    if name not in self._channels and name not in self._in_doubt:
+                        held.append(name)
+            yield held
 
     async def change(
         self, name: str, decide: Decide, *, seen: Seen[VchannelRecord] | None = None
@@ -239,8 +367,12 @@ class ChannelCatalog:
 
         def watched(before: VchannelRecord | None) -> VchannelRecord:
             nonlocal is_own_write
-            after = decide(before)
+            if name in self.snapshot.intents:
+                raise Unavailable(f"channel {name!r} is still being created: try again")
+            after = decide(before or self._copy_of(name))
             is_own_write = after != before
+            if is_own_write and after.state is Life.DELETED:
+                self.snapshot.expect_tombstone()
             return after
 
         await self.wait_loaded()
@@ -255,15 +387,22 @@ class ChannelCatalog:
                 self._note(name, stored.record)
             if is_own_write:
                 self._in_doubt.remove(name)
-                self._snapshot.end_write(name, stored.version)
+                self.snapshot.end_write(name, stored.version)
+                if stored.record.state is Life.DELETED:
+                    self.on_tombstone(name)
             return stored
 
     async def _begin(self, name: str, version: str | None) -> None:
+        if (left_ms := self.unwritable.get(name, 0) - self._runtime.monotonic_ms()) > 0:
+            raise Unavailable(
+                f"the record of the deleted channel {name!r} may still be being removed: use "
+                f"another name, or try again in {math.ceil(left_ms / 60_000)} min"
+            )
         try:
-            await self._snapshot.begin_write(name, version)
+            await self.snapshot.begin_write(name, version)
         except BaseException:
             if name not in self._in_doubt:
-                self._snapshot.end_write(name)
+                self.snapshot.end_write(name)
             raise
         self._in_doubt.add(name)
 
@@ -286,13 +425,20 @@ class ChannelCatalog:
             self._channels[name] = after
             if before is None:
                 insort(self._sorted, name)
-        self._snapshot.note_change(name)
+        self.snapshot.note_change(name)
         if _active((before, after)):
             self._changes.add(name, self._sorted)
         for record in filter(None, (before, after)):
             for watcher in self.watchers:
                 watcher(record)
         return True
+
+
+def unfinished(name: str, error: Exception) -> OutcomeUnknown:
+    """Return the error for a failure after the deciding write."""
+    return OutcomeUnknown(
+        f"channel {name!r}: the change has begun and will be finished later: {error}"
+    )
 
 
 def _unless_deleted(record: VchannelRecord | None) -> VchannelRecord | None:

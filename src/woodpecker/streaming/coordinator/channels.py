@@ -10,11 +10,11 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from woodpecker.base.runtime.waves import in_waves, together
+from woodpecker.base.runtime.waves import both, in_waves, together
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec.records import COUNTERS
-from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.coordinator.catalog import ChannelCatalog, unfinished
 from woodpecker.streaming.coordinator.census import Census
 from woodpecker.streaming.coordinator.changing import (
     Changes,
@@ -35,6 +35,7 @@ from woodpecker.streaming.coordinator.policies import (
     send_policy,
 )
 from woodpecker.streaming.coordinator.restoring import Restores, given_up
+from woodpecker.streaming.coordinator.sweeping import Sweeper
 from woodpecker.streaming.coordinator.topic_notes import TopicNotes
 from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
 from woodpecker.streaming.core.backup.adoption import is_from_backup, partitions_of
@@ -42,8 +43,10 @@ from woodpecker.streaming.core.channels.default_retention import following, with
 from woodpecker.streaming.core.channels.inheritance import needs_cover
 from woodpecker.streaming.core.channels.modes import mode_of, with_mark
 from woodpecker.streaming.core.channels.protection import PROTECTED, is_protected
+from woodpecker.streaming.core.channels.tombstones import is_repeated_creation, tombstone_of
 from woodpecker.streaming.core.channels.topic_attributes import PREFIX, needs_repair, repaired
 from woodpecker.streaming.core.channels.topic_policy import policy_of
+from woodpecker.streaming.core.features import CATALOG_INTENTS
 from woodpecker.streaming.core.mirror.source import begins_mirrored
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -51,7 +54,7 @@ from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.metadata.catalog_copy import as_channel
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.notes import ServiceNotes
-from woodpecker.streaming.metadata.store import Seen, StreamRecords
+from woodpecker.streaming.metadata.store import Seen, Stored, StreamRecords
 from woodpecker.streaming.requests import (
     AlignTicks,
     AppendControl,
@@ -90,6 +93,7 @@ class ChannelManager:
 
     A creation has three steps, each safe to repeat. It writes the record as CREATING, which fixes
     the vcid, appends ``vc-create`` through the pchannel's leader, and writes the record as ACTIVE.
+    For a channel with one partition, an intent in the catalog's head replaces the first [C174].
     A deletion writes DELETING, appends ``vc-delete``, deletes the cursors and snapshots, and writes
     a tombstone.
 
@@ -102,6 +106,7 @@ class ChannelManager:
         announce: tells all clients that the channel with this vcid has gained partitions.
         zone_of: returns the zone in which a pchannel is served, or "".
         drop_snapshots: deletes what the replicas of the channel with this vcid have stored.
+        level: returns the feature level as far as it is known.
     """
 
     def __init__(
@@ -115,6 +120,7 @@ class ChannelManager:
         zone_of: Callable[[PchannelRecord], str],
         bytes_s: Callable[[PchannelRecord], float],
         drop_snapshots: Callable[[int], Coroutine[Any, Any, None]],
+        level: Callable[[], int],
     ) -> None:
         self._drop_snapshots = drop_snapshots
         self._records = context.records
@@ -126,15 +132,26 @@ class ChannelManager:
         self._level = KnownLevel(context.records)
         limit = context.settings.vchannels_per_pchannel
         self.modes = Modes(context)
+        self.catalog = ChannelCatalog(context, self._adopt)
+        self._known_level = level
         self._placing = Placing(
-            context.runtime, pchannels, limit, maker, zone_of, bytes_s, self.modes
+            context.runtime,
+            pchannels,
+            limit,
+            maker,
+            zone_of,
+            bytes_s,
+            self.modes,
+            lambda: self.catalog.snapshot.head.floors,
         )
         self._vcids = _Vcids(context.records)
         self._unfinished: dict[str, None] = {}
         self._cover_due_ms: dict[str, float] = {}
         self._announce = announce
-        self.catalog = ChannelCatalog(context, self._adopt)
         self.census = Census(self.catalog)
+        self.sweeper = Sweeper(
+            context, self.catalog, level=level, last_epoch=self._placing.last_epoch
+        )
         self._topic_notes = TopicNotes(context, self.catalog)
         self._jobs = Jobs(context.runtime, at_once=FINISH_AT_ONCE)
         self.deletions = Deletions(
@@ -265,12 +282,22 @@ class ChannelManager:
     async def _made(self, request: CreateChannel, topic: str = "") -> VchannelRecord:
         """Return the channel's record, creating the channel if needed. Raises: as ``create``."""
         while True:
-            seen = await self.catalog.load(request.name)
+            # A name that the catalog lacks is most likely free, so the check need not wait for it.
+            is_checked = (
+                not topic and self.catalog.is_loaded and request.name not in self.catalog.channels
+            )
+            reading = self.catalog.load(request.name)
+            if is_checked:
+                seen, _ = await both(reading, self._stamps.check(needs_bucket=False))
+            else:
+                seen = await reading
             if seen.record is not None and seen.record.state is Life.DELETING:
                 await self._finish(request.name, seen)
                 continue
             if seen.record is None or seen.record.state is Life.DELETED:
                 _check_not_made_before(request, seen.record)
+                if not (topic or is_checked):
+                    await self._stamps.check(needs_bucket=False)
                 seen = await self._begin(request, seen, topic)
             made = await self._finish(request.name, seen)
             # If the channel was deleted in the meantime, start again.
@@ -280,11 +307,10 @@ class ChannelManager:
     async def _begin(
         self, request: CreateChannel, seen: Seen[VchannelRecord], topic: str
     ) -> Seen[VchannelRecord]:
-        """Write the record as CREATING with a new vcid, or return that of a request that won."""
+        """Store a record with a new vcid, or return that of a request that won."""
         mode = mode_of(request.attributes)
         if not topic:
             await self.modes.require(mode)
-            await self._stamps.check(needs_bucket=False)
         vcid = await self._vcids.take()
         pchannel = await self._placing.take(request.pchannel, mode, is_own=request.own_log)
         new = VchannelRecord(
@@ -304,6 +330,8 @@ class ChannelManager:
             own_log=request.own_log,
             topic=topic,
         )
+        if (stored := await self._create_at_once(new, seen)) is not None:
+            return Seen(record=stored.record, version=stored.version)
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             return new if before is None or before.state is Life.DELETED else before
@@ -317,6 +345,37 @@ class ChannelManager:
         if stored.record.vcid != new.vcid:
             self._placing.counts[pchannel] -= 1
         return Seen(record=stored.record, version=stored.version)
+
+    async def _create_at_once(
+        self, new: VchannelRecord, seen: Seen[VchannelRecord]
+    ) -> Stored[VchannelRecord] | None:
+        """Take all steps with a single write of the record, or return None if that is not possible."""
+        if new.topic or new.partitions > 1 or self._known_level() < CATALOG_INTENTS:
+            return None
+
+        async def prepare() -> None:
+            await self._append(new, "vc-mirror" if begins_mirrored(new.attributes) else "vc-create")
+            await self._send_first_policy(new)
+
+        async def confirm() -> None:
+            steps = (self._stamps.stamp(needs_bucket=False), self._topic_notes.note(new))
+            await together(lambda step: step, steps)
+
+        def uncount() -> None:
+            self._placing.counts[new.pchannel] -= 1
+
+        stored = await self.catalog.create(
+            new, seen, prepare=prepare, confirm=confirm, on_nothing_done=uncount
+        )
+        if stored is not None and self.defaults.is_outdated(new):
+            await self._repair([new.name], 0)
+        return stored
+
+    async def _send_first_policy(self, record: VchannelRecord) -> None:
+        if policy_of(record.attributes) != DEFAULT_POLICY:
+            others = await self._partitions.of(record) if record.partitions > 1 else ()
+            policy = policy_of(record.attributes, record.policy_version)
+            await send_policy(self._owners, [record, *others], policy)
 
     # --- restoring ---
 
@@ -444,9 +503,7 @@ class ChannelManager:
         try:
             return await self._finish_once(name, seen)
         except (Unavailable, StoreRefused) as error:
-            raise OutcomeUnknown(
-                f"channel {name!r}: the change has begun and will be finished later: {error}"
-            ) from error
+            raise unfinished(name, error) from error
 
     async def _finish_once(self, name: str, seen: Seen[VchannelRecord]) -> VchannelRecord | None:
         record = seen.record
@@ -459,10 +516,7 @@ class ChannelManager:
             self._placing.counts[record.pchannel] -= 1
         elif record is not None and record.state is Life.CREATING:
             await self._create_in_logs(name, seen)
-            if policy_of(record.attributes) != DEFAULT_POLICY:
-                others = await self._partitions.of(record) if record.partitions > 1 else ()
-                policy = policy_of(record.attributes, record.policy_version)
-                await send_policy(self._owners, [record, *others], policy)
+            await self._send_first_policy(record)
             seen = await self._advance(name, seen, Life.ACTIVE)
             if self.defaults.is_outdated(record):
                 await self._repair([name], 0)
@@ -521,11 +575,13 @@ class ChannelManager:
     ) -> Seen[VchannelRecord]:
         """Move the record to ``state``, unless its vcid or state has changed in the meantime."""
         assert seen.record is not None
-        waiting = seen.record
+        waiting, now_ms = seen.record, self._runtime.now_us() // 1000
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             if before is None or (before.vcid, before.state) != (waiting.vcid, waiting.state):
-                return before or replace(waiting, state=Life.DELETED)
+                return before or tombstone_of(waiting, now_ms)
+            if state is Life.DELETED:
+                return tombstone_of(before, now_ms)
             attributes = () if state is Life.DELETED else before.attributes
             return replace(before, state=state, attributes=attributes)
 
@@ -540,12 +596,15 @@ class ChannelManager:
             await self.catalog.open()
             self._survey()
             self._topic_notes.begin()
+            self.sweeper.begin()
             while True:
                 self._jobs.start("maintain the catalog", self.catalog.maintain())
                 if not self.defaults.is_loaded:
                     self._jobs.start("load the default retention", self.defaults.load())
                 if self._unnoted:
                     self._jobs.start("note the protected channels", self._note_protections())
+                if self.sweeper.is_due:
+                    self._jobs.start("remove the records of deleted channels", self.sweeper.sweep())
                 if self._topic_notes.is_due:
                     self._jobs.start("note the topics", self._topic_notes.catch_up())
                 await self._repair(list(self._changes.to_repair), 0)
@@ -637,7 +696,7 @@ def _check_retention(request: CreateChannel) -> None:
 
 def _check_not_made_before(request: CreateChannel, tombstone: VchannelRecord | None) -> None:
     """Reject a late repeat of a creation, which would bring a deleted channel back."""
-    if tombstone is not None and request.request and tombstone.request == request.request:
+    if is_repeated_creation(request.request, tombstone):
         text = f"channel {request.name!r} was made by this request, and deleted since"
         raise _refused(ErrorCode.GONE, text)
 

@@ -4,12 +4,14 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 
+from woodpecker.base.runtime.waves import together
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.changing import is_partition, no_channel, other_channel
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.channels.catalog import placeholder
 from woodpecker.streaming.core.channels.protection import check_deletable
+from woodpecker.streaming.core.channels.tombstones import is_repeated_deletion
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import Seen
@@ -58,7 +60,7 @@ class Deletions:
             raise no_channel(request.name)
         if seen.record.topic and seen.record.state is Life.ACTIVE:
             raise is_partition(seen.record)
-        if request.request and seen.record.deletion == request.request:
+        if is_repeated_deletion(request.request, seen.record):
             # This is a repeat, so it must not delete a newer channel of the same name.
             await self._finish(request.name, seen)
             return Done()
@@ -68,7 +70,6 @@ class Deletions:
         if request.unchanged_since is not None:
             raise _not_offered("unchanged_since")
         await self._delete(seen.record, request.request, seen)
-        await self._stamps.stamp_if_possible()
         return Done()
 
     async def _delete(
@@ -86,7 +87,11 @@ class Deletions:
 
         self._begin(name)
         stored = await self._catalog.change(name, decide, seen=seen)
-        await self._finish(name, Seen(record=stored.record, version=stored.version))
+        steps = [self._finish(name, Seen(record=stored.record, version=stored.version))]
+        if not record.topic:
+            # Any coordinator could finish the deletion from the record that exists now [C450].
+            steps.append(self._stamps.stamp_if_possible())
+        await together(lambda step: step, steps)
 
     async def delete_partition(self, record: VchannelRecord) -> None:
         if record.state is Life.CREATING:

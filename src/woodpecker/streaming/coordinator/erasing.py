@@ -64,7 +64,7 @@ class Erasures:
         self._records = context.records
         self._runtime = context.runtime
         self._address = context.address
-        self._env = context.hidden_logs.env
+        self._hidden_logs = context.hidden_logs
         self._owners = owners
         self._channels = channels
         self._replicas = replicas
@@ -195,7 +195,7 @@ class Erasures:
         while (moved_bytes := await self._scrub_logs()) is None:
             _log.info("an erasure begins again, because a log was split meanwhile")
         await self._until(self._scrub_deleted_logs)
-        await self._until(partial(scrub_journals, self._env, self._runtime.token()))
+        await self._until(partial(scrub_journals, self._hidden_logs.env, self._runtime.token()))
         await self._until(self._channels.purge_deleted)
         await self._until(partial(scrub_records, self._records.store, WITH_ATTRIBUTES))
         return moved_bytes
@@ -259,7 +259,7 @@ class Erasures:
             return await self._owners.call(request.pchannel, lambda _: request)
         except Refused as error:
             # A log that was removed meanwhile is scrubbed with the other deleted ones.
-            manifest = (await self._env.catalog.load(log_of(request.pchannel))).manifest
+            manifest = (await self._hidden_logs.env.catalog.load(log_of(request.pchannel))).manifest
             is_removed = manifest is not None and (manifest.is_tombstone or manifest.deleting)
             return ScrubState(obstacle="" if is_removed else str(error))
 
@@ -268,11 +268,13 @@ class Erasures:
         await self._channels.catalog.wait_loaded()
         if self._replicas.may_keep_deleted():
             raise Unavailable("the snapshots of a deleted channel stay while a backup copies them")
-        dead = set(filter(may_be_used, await self._env.catalog.names(log_of(""), dead=True)))
+        dead = set(
+            filter(may_be_used, await self._hidden_logs.env.catalog.names(log_of(""), dead=True))
+        )
         self._scrubbed_logs &= dead
 
         async def scrub(name: str) -> None:
-            await scrub_deleted(self._env, name)
+            await scrub_deleted(self._hidden_logs.env, name)
             # The name of a channel's hidden log is never used again.
             if may_be_hidden(name):
                 self._scrubbed_logs.add(name)

@@ -15,7 +15,7 @@ from woodpecker.streaming.core.channels.leader_epochs import epochs_after, epoch
 from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.cluster.balance import alternate_zones
 from woodpecker.streaming.core.cluster.placement import deal, logs_in_use
-from woodpecker.streaming.core.records import PchannelRecord, VchannelRecord
+from woodpecker.streaming.core.records import Floors, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 PLACE_AGAIN_MS = 100.0
@@ -34,6 +34,7 @@ class Placing:
         zone_of: returns the zone in which a pchannel is served, or "".
         bytes_s: returns the recent traffic of a pchannel.
         modes: is asked before a mode gets more shared pchannels.
+        floors: returns what remains of the removed tombstones.
 
     Attributes:
         counts: the number of channels in each pchannel.
@@ -48,6 +49,7 @@ class Placing:
         zone_of: Callable[[PchannelRecord], str],
         bytes_s: Callable[[PchannelRecord], float],
         modes: Modes,
+        floors: Callable[[], Floors],
     ) -> None:
         self.counts: Counter[str] = Counter()
         self._runtime = runtime
@@ -57,6 +59,7 @@ class Placing:
         self._zone_of = zone_of
         self._bytes_s = bytes_s
         self._modes = modes
+        self._floors = floors
         self._taken: set[str] = set()  # for channels that are being made
         self._turn = asyncio.Lock()
         self._newest_ms = runtime.monotonic_ms()  # when the term began or shared logs were added
@@ -220,11 +223,15 @@ class Placing:
 
     def epoch_at(self, before: VchannelRecord | None, term: int) -> int:
         """Do the same as ``epoch_after`` for a log with this term."""
+        last = self.last_epoch(before)
+        return epochs_after(last, term).base if last else 0
+
+    def last_epoch(self, before: VchannelRecord | None) -> int:
+        """Return the highest leader epoch that a name with this tombstone may have had, or 0."""
         pchannels = self._pchannels()
         if before is None or before.pchannel not in pchannels:
-            return 0
-        last = epochs_of(before).of(pchannels[self.holder(before)].term)
-        return epochs_after(last, term).base
+            return self._floors().epoch
+        return epochs_of(before).of(pchannels[self.holder(before)].term)
 
 
 def _refused(kind: ErrorCode, message: str, *, after_ms: int = 0) -> Refused:

@@ -101,6 +101,7 @@ class CoordinatorTerm:
             zone_of=self.balancer.zone_of,
             bytes_s=self.balancer.bytes_s,
             drop_snapshots=self._drop_snapshots,
+            level=lambda: self.balancer.level,
         )
         catalog = self.channels.catalog
         self.replicas = Replicas(

@@ -123,7 +123,7 @@ class TopicNotes:
 
     def _content(self, vcid: int, name: str) -> bytes | None:
         """Return what to note of a topic, or None if it is deleted."""
-        record = self._catalog.channels.get(name)
+        record = self._catalog.channels.get(name) or self._catalog.snapshot.intents.get(name)
         if record is None or record.vcid != vcid:
             return None
         return codec.encode(content_of(record), nonce="0" * 32)

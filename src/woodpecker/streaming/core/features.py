@@ -66,6 +66,8 @@ OWNERS = 12
 MOVED_KEYS = 12
 # An older coordinator would ignore the condition of a deletion, and that it is to be erased.
 GUARDED_DELETIONS = 12
+# An older coordinator would drop the intents and floors in the catalog's head [C174] [C175].
+CATALOG_INTENTS = FORGOTTEN_TOMBSTONES = 12
 # An older leader could not read the record that finishes a channel.
 FINISHES = 12
 # An older coordinator would take the log of a restore to have one topic.

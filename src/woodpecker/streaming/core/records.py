@@ -160,6 +160,20 @@ class VchannelRecord:
     growing_to: int = 0
     # A finish was asked for, so broadcasts and growths must first ask the leader [C1805].
     may_be_finished: bool = False
+    deleted_ms: int = 0  # in a tombstone, when it was written. Earlier versions left it 0.
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Floors:
+    """What remains of all tombstones that were removed [C175].
+
+    Attributes:
+        vcid: no such channel had a higher vcid. It is 0 until the first removal.
+        epoch: none had a higher leader epoch.
+    """
+
+    vcid: int = 0
+    epoch: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -173,6 +187,9 @@ class CatalogHead:
             has no token.
         pending: the channels whose records may differ from the pages.
         is_checked: whether the records were listed again a while after the head was created.
+        intents: the new channels whose records may not be stored yet [C174].
+        is_swept: whether the store is known to have no tombstones.
+        removing: the names whose records an unconditional removal may still hit [C177].
     """
 
     epoch: int
@@ -180,6 +197,10 @@ class CatalogHead:
     pages: tuple[tuple[int, str], ...] | None = None
     pending: tuple[str, ...] = ()
     is_checked: bool = False
+    intents: tuple[VchannelRecord, ...] = ()
+    is_swept: bool = False
+    floors: Floors = Floors()
+    removing: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,7 +6,7 @@ only a shortcut: if any part is missing or damaged, the records are listed inste
 
 import logging
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import count
@@ -14,7 +14,8 @@ from itertools import count
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.shared import SharedCall
 from woodpecker.base.runtime.waves import in_waves
-from woodpecker.errors import Conflict, Corrupt, OutcomeUnknown, Unavailable
+from woodpecker.errors import Conflict, Corrupt, OutcomeUnknown, Unavailable, WoodpeckerError
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec.records import (
     CATALOG,
     CATALOG_HEAD,
@@ -26,13 +27,15 @@ from woodpecker.streaming.codec.records import (
     size_of,
 )
 from woodpecker.streaming.core.channels import catalog
-from woodpecker.streaming.core.records import CatalogHead, CatalogPage, Life, VchannelRecord
+from woodpecker.streaming.core.records import CatalogHead, CatalogPage, Floors, Life, VchannelRecord
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
 PAGE_CHANNELS = 512
 # A larger record is only named in its page, so that a full page always fits into one value.
 INLINE_BYTES = MAX_RECORD_BYTES // PAGE_CHANNELS - 8
 SAVE_AFTER_CHANGES = 64
+# With these, the names of all writes that are under way must fit into the head.
+MOST_INTENTS = 256
 PAGES_AT_ONCE = 32
 RECORDS_AT_ONCE = 128
 
@@ -64,8 +67,17 @@ async def listed_channels(records: StreamRecords, prefix: str = "") -> Records:
     return existing(channel.record for channel in (await records.all(VCHANNELS, prefix)).values())
 
 
-async def fence(records: StreamRecords, name: str) -> VchannelRecord | None:
+async def fence(
+    records: StreamRecords,
+    name: str,
+    intent: VchannelRecord | None = None,
+    copy: VchannelRecord | None = None,
+) -> VchannelRecord | None:
     """Give a record a new version, so that no write that is under way can change it [C171].
+
+    Args:
+        intent: the new channel that the head has under this name [C174].
+        copy: takes the place of a record that a late removal has hit [C177].
 
     Returns: the record, or None if it is damaged.
     Raises: Unavailable, OutcomeUnknown.
@@ -75,7 +87,7 @@ async def fence(records: StreamRecords, name: str) -> VchannelRecord | None:
         seen = await _load_or_skip(records, key)
         if seen.record is None and seen.version is not None:
             return None
-        record = seen.record or catalog.placeholder(name)
+        record = catalog.with_intent(seen.record or copy, intent) or catalog.placeholder(name)
         with suppress(Conflict):
             await records.put(key, record, expect=seen.version)
             return record
@@ -98,6 +110,10 @@ class CatalogSnapshot:
     Args:
         channels: the coordinator's catalog, which the caller keeps current.
         replaced: returns the error to raise when a later coordinator has claimed the head.
+
+    Attributes:
+        intents: the new channels that each write of the head carries, by name [C174].
+        inherited: the head as ``claim`` found it.
     """
 
     def __init__(
@@ -122,6 +138,9 @@ class CatalogSnapshot:
         # The version of the last own write to each record that the head has named ever since.
         self._own_versions: dict[str, str] = {}
         self._commit = SharedCall(self._write)
+        self.intents: Records = {}
+        self.inherited = self._head
+        self._sent_intents: set[str] = set()  # those that the stored head may have
         self._must_purge = False
         # The slots that may have records, once a purge has listed them.
         self._filled: set[Key[CatalogPage]] | None = None
@@ -130,6 +149,16 @@ class CatalogSnapshot:
     def is_checked(self) -> bool:
         """Whether the snapshot includes every write of coordinators that did not use the head."""
         return self._head.is_checked
+
+    @property
+    def head(self) -> CatalogHead:
+        """The head as it is stored, or about to be."""
+        return self._head
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether a write of a record is under way, or its outcome is unknown."""
+        return bool(self._writing)
 
     async def claim(self) -> Records | None:
         """Fence earlier coordinators, and return all records, or None if they must be listed.
@@ -140,11 +169,29 @@ class CatalogSnapshot:
         seen = await _load_or_skip(records, CATALOG_HEAD)
         stored = await records.change(CATALOG_HEAD, self._claimed, seen=seen)
         head = stored.record
-        fenced = await in_waves(lambda name: fence(records, name), head.pending, RECORDS_AT_ONCE)
         pages = await _read_pages(records, head)
+        intents = {record.name: record for record in head.intents}
+        copies: Records = {}
+        if head.floors.vcid:
+            changed = set(head.pending)
+            copies = {name: page[name] for page in pages or () for name in changed & page.keys()}
+        fenced = await in_waves(
+            lambda name: fence(records, name, intents.get(name), copies.get(name)),
+            head.pending,
+            RECORDS_AT_ONCE,
+        )
+        self.inherited = head
+        if len(existing(fenced)) < len(fenced):
+            head = replace(head, is_swept=False)
         self._stored = Seen(record=head, version=stored.version)
         if pages is None:
-            self._head = replace(head, pages=None, is_checked=head.is_checked or epoch == 1)
+            is_new = epoch == 1
+            self._head = replace(
+                head,
+                pages=None,
+                is_checked=head.is_checked or is_new,
+                is_swept=is_new and not head.pending,
+            )
             return None
         self._head, self._unsaved = head, set(head.pending)
         self._pages = [set(page) for page in pages]
@@ -163,9 +210,55 @@ class CatalogSnapshot:
         if version is None or self._own_versions.get(name) != version:
             await self._commit()
 
+    def takes_intent(self, record: VchannelRecord) -> bool:
+        """Whether the head has room for a new channel, and would know any other of its name."""
+        has_room = len(self.intents) < MOST_INTENTS and size_of(record) <= INLINE_BYTES
+        return has_room and self.is_checked
+
+    async def intend(self, record: VchannelRecord) -> None:
+        """Decide a creation, whose record may then be written at any version read before [C174].
+
+        Raises: Unavailable: nothing was done. OutcomeUnknown: the intent stays until ``end_write``.
+        """
+        name = record.name
+        self.intents[name] = record
+        self._writing.add(name)
+        try:
+            await self._commit()
+        except BaseException as error:
+            if name not in self._sent_intents:
+                self.end_write(name)
+            elif isinstance(error, WoodpeckerError):
+                raise OutcomeUnknown(f"channel {name!r} may have been created: {error}") from error
+            raise
+
+    def expect_tombstone(self) -> None:
+        """Have the next head say that there are tombstones. Until then, it names their records."""
+        if self._head.is_swept:
+            self._head = replace(self._head, is_swept=False)
+
+    async def note_swept(self) -> None:
+        """Record that no tombstone is left. Raises: Unavailable."""
+        self._head = replace(self._head, is_swept=True)
+        await self._commit()
+
+    async def note_removals(self, floors: Floors, removing: Iterable[str]) -> Collection[str]:
+        """Store what must be known before tombstones are removed [C175] [C177].
+
+        Returns: the names that the stored head still lists, whose tombstones must stay.
+        Raises: Unavailable.
+        """
+        self._head = replace(self._head, floors=floors, removing=tuple(sorted(removing)))
+        await self._commit()
+        assert self._stored is not None
+        assert self._stored.record is not None
+        return set(self._stored.record.pending)
+
     def end_write(self, name: str, own_version: str | None = None) -> None:
         """Note that the catalog has the record, and that no write to it is under way."""
         self._writing.discard(name)
+        self.intents.pop(name, None)
+        self._sent_intents.discard(name)
         if own_version is not None:
             self._own_versions[name] = own_version
 
@@ -233,13 +326,29 @@ class CatalogSnapshot:
         pending = catalog.pending((*self._unsaved, *damaged[:PAGE_CHANNELS]), self._writing)
         own = self._own_versions
         self._own_versions = {name: own[name] for name in pending if name in own}
-        head = self._head = replace(self._head, pending=pending, writes=self._head.writes + 1)
+        head = self._head = replace(
+            self._head,
+            pending=pending,
+            intents=tuple(self.intents.values()),
+            writes=self._head.writes + 1,
+        )
+        unsent = self.intents.keys() - self._sent_intents
+        self._sent_intents |= unsent
+        is_overtaken = False
 
         def decide(found: CatalogHead | None) -> CatalogHead:
+            nonlocal is_overtaken
+            # A successor may have read the intents from a write whose reply was lost.
+            is_overtaken = found is not None and found.epoch > head.epoch
             self._claimed(found)
             return head
 
-        stored = await self._records.change(CATALOG_HEAD, decide, seen=self._stored)
+        try:
+            stored = await self._records.change(CATALOG_HEAD, decide, seen=self._stored)
+        except Unavailable, StoreRefused:
+            if not is_overtaken:
+                self._sent_intents -= unsent
+            raise
         self._stored = Seen(record=head, version=stored.version)
 
     async def _write_pages(self) -> None:

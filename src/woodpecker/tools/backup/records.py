@@ -106,16 +106,18 @@ def merged_values(before: Values, after: Values) -> dict[str, bytes]:
 def _channel(before: Values, after: bytes, key: str) -> bytes | None:
     """Return a channel's earlier record with its later settings, unless it was deleted meanwhile.
 
-    In that case its log may already contain the deletion. Returns None if the channel is in a log
-    that is newer than the backup.
+    In that case its log may already contain the deletion. Returns None if that has ended, or if the
+    channel is in a log that is newer than the backup.
     """
     old, now = (decoded(value, codec.VCHANNELS, key) for value in (before[key], after))
-    if now.state is Life.DELETED or (now.state is Life.DELETING and now.vcid == old.vcid):
+    if now.state is Life.DELETED:
+        return None
+    if now.state is Life.DELETING and now.vcid == old.vcid:
         return after
     if codec.PCHANNELS.prefix + old.pchannel not in before:
         return None
     if now.vcid != old.vcid:
-        return before[key]
+        return None if old.state is Life.DELETED else before[key]
     # The logs may already have deleted messages under the later settings, so those count.
     return encoded(
         replace(

@@ -156,8 +156,10 @@ async def repair_service(
     async def store_channel(name: str) -> None:
         await _put(records, codec.VCHANNELS.key(name), channels[name])
 
-    changed = [name for name, channel in channels.items() if channel != survey.before.get(name)]
-    await in_pool(store_channel, changed, RECORDS_AT_ONCE)
+    changed = {name for name, channel in channels.items() if channel != survey.before.get(name)}
+    # The new head has no intents.
+    changed.update(channels.keys() & {intent.name for intent in survey.head.intents})
+    await in_pool(store_channel, sorted(changed), RECORDS_AT_ONCE)
     findings = of_broadcasts
     findings.add(_findings(survey))
     findings.unknown += await _store_settings(records, survey)
@@ -222,6 +224,7 @@ async def _fence(env: Environment, records: StreamRecords, survey: Survey) -> in
     terms += [pchannel.term for pchannel in survey.pchannels.values()]
     if coordinator := (await records.load(codec.COORDINATOR)).record:
         terms.append(coordinator.epoch)
+    terms.append(survey.head.floors.epoch)
     holders = holders_of(survey.layout)
     for channel in survey.before.values():
         holder = survey.pchannels.get(holders.of(channel.pchannel, channel.vcid))
@@ -235,7 +238,8 @@ async def _fence(env: Environment, records: StreamRecords, survey: Survey) -> in
         await _put(records, codec.FEATURES, Features(level=level))
     if level >= CATALOG_SNAPSHOT:
         # A head without pages makes the next coordinator list the records.
-        await _put(records, codec.CATALOG_HEAD, CatalogHead(epoch=term))
+        head = CatalogHead(epoch=term, floors=survey.head.floors, removing=survey.head.removing)
+        await _put(records, codec.CATALOG_HEAD, head)
 
     def skipped(found: Counters | None) -> Counters:
         counters = recovered_counters(found or Counters(), survey.logs)

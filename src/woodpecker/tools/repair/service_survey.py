@@ -25,8 +25,10 @@ from woodpecker.streaming.core.backup.repairing import LogSummary
 from woodpecker.streaming.core.backup.restoring import is_within
 from woodpecker.streaming.core.backup.topic_notes import with_notes
 from woodpecker.streaming.core.channels import recovering
+from woodpecker.streaming.core.channels.catalog import with_intent
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import (
+    CatalogHead,
     CheckpointRef,
     CheckpointsRecord,
     Life,
@@ -54,6 +56,7 @@ class Survey:
         checkpoints: new records for the logs whose listed checkpoints are gone.
         pchannels: the records of all logs, including ``new_pchannels``.
         before, channels: the stored records of all channels, and the new ones where they differ.
+        head: that of the catalog. Its intents count as stored records [C174].
         generated: new names by vcid.
         unnoted: the topics that have neither a record nor a note, and so lack some settings.
         noted: the newest note of the service's settings.
@@ -71,6 +74,7 @@ class Survey:
     new_pchannels: list[str] = field(default_factory=list)
     before: dict[str, VchannelRecord] = field(default_factory=dict)
     channels: dict[str, VchannelRecord] = field(default_factory=dict)
+    head: CatalogHead = field(default_factory=lambda: CatalogHead(epoch=0))
     generated: dict[int, str] = field(default_factory=dict)
     unnoted: list[str] = field(default_factory=list)
     noted: SettingsNote = field(default_factory=SettingsNote)
@@ -121,9 +125,7 @@ async def survey_service(env: Environment) -> Survey:
     survey.problems, survey.has_nameless = survey.problems + nameless, bool(nameless)
     survey.old_layout = await load_layout(records)
     _add_logs(survey)
-    survey.before = {
-        n: channel.record for n, channel in (await records.all(codec.VCHANNELS)).items()
-    }
+    await _read_records(survey, records)
     await _add_channels(survey, notes.stamps)
     _mark_own_logs(survey)
     return survey
@@ -253,6 +255,17 @@ def _add_logs(survey: Survey) -> None:
             name=name, log=log_of(name), log_id=log_id, mode=mode
         )
         survey.new_pchannels.append(name)
+
+
+async def _read_records(survey: Survey, records: StreamRecords) -> None:
+    with suppress(Corrupt):
+        survey.head = (await records.load(codec.CATALOG_HEAD)).record or survey.head
+    survey.before = {
+        n: channel.record for n, channel in (await records.all(codec.VCHANNELS)).items()
+    }
+    for intent in survey.head.intents:
+        if with_intent(survey.before.get(intent.name), intent) is intent:
+            survey.before[intent.name] = intent
 
 
 async def _add_channels(survey: Survey, stamps: Stamps) -> None:

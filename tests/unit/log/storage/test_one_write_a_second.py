@@ -84,7 +84,9 @@ async def test_a_creation_writes_no_key_more_often_than_the_manual_says(
         )
         written = Counter(one.key for one in bucket.requests if one.method == "PUT")
         written -= Counter(bucket.refused)
-        assert {count for key, count in written.items() if "orders" in key} <= {2, 3}
+        assert {count for key, count in written.items() if "orders" in key} <= (
+            {1} if partitions == 1 else {2, 3}
+        )
         assert sum("orders" in key for key in written) == topics * partitions
         assert 1 <= written["meta/channels/head"] < 10
 

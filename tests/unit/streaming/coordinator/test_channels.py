@@ -9,7 +9,7 @@ import pytest
 from tests.kit.faulty import Fault
 from tests.unit.streaming.coordinator.kit import World
 
-from woodpecker.streaming.codec.records import COUNTERS, VCHANNELS
+from woodpecker.streaming.codec.records import CATALOG_HEAD, COUNTERS, VCHANNELS
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import (
@@ -175,7 +175,8 @@ async def test_what_a_caller_gave_up_is_finished() -> None:
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(2):
             await world.ask(CreateChannel(name="a", request="r1"))
-    assert (await record_of(world, "a")).state is Life.CREATING
+    head = (await world.records.load(CATALOG_HEAD)).record
+    assert head is not None and [intent.name for intent in head.intents] == ["a"]
     world.nodes["n1"].before = lambda _: None
     await world.sleep(5)
     assert (await record_of(world, "a")).state is Life.ACTIVE

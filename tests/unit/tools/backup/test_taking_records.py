@@ -98,10 +98,11 @@ def test_a_backup_has_the_records_of_a_stopped_service_whose_logs_it_has():
         pytest.param(None, {}, None, id="created"),
         pytest.param({}, {"partitions": 4, **SETTINGS}, SETTINGS, id="grown and altered"),
         pytest.param({}, *[{"state": Life.DELETING}] * 2, id="being deleted"),
-        pytest.param({}, *[{"state": Life.DELETED}] * 2, id="deleted"),
+        pytest.param({}, {"state": Life.DELETED}, None, id="deleted"),
         pytest.param({}, {"vcid": 2, **SETTINGS}, {}, id="replaced"),
         pytest.param({}, {"vcid": 2, "state": Life.DELETING}, {}, id="replaced, being deleted"),
-        pytest.param({}, *[{"vcid": 2, "state": Life.DELETED}] * 2, id="replaced and deleted"),
+        pytest.param({}, {"vcid": 2, "state": Life.DELETED}, None, id="replaced and deleted"),
+        pytest.param({"state": Life.DELETED}, {"vcid": 2}, None, id="created again"),
         pytest.param({"pchannel": "p1"}, {"pchannel": "p1"}, None, id="in a newer log"),
     ],
 )

@@ -1,6 +1,7 @@
 """Unary requests, to a pchannel's owner or to the coordinator, until they are answered or time is up."""
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -10,11 +11,12 @@ from woodpecker.errors import Closed, OutcomeUnknown, Unavailable, WoodpeckerErr
 from woodpecker.streaming.client.connection.failures import HANDLED, as_error
 from woodpecker.streaming.client.connection.routing import Route, pause_ms
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.core.channels.tombstones import REPEAT_MS
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP
 from woodpecker.streaming.core.erasure import PROMISED_MS
 from woodpecker.streaming.core.refusals import ERASING, NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import MapEntry
-from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests import CreateChannel, DeleteChannel, Request
 
 # For who has reached nobody of the service yet.
 ADVICE = (
@@ -65,6 +67,8 @@ async def ask_coordinator[Reply](
     env: Environment, request: Request[Reply], what: str, *, changes: bool = False
 ) -> Reply:
     """Ask the coordinator, through any address. Else as ``ask_owner``."""
+    # The coordinator recognizes their repeats only while it has the tombstone [C176].
+    is_limited = isinstance(request, CreateChannel | DeleteChannel)
     routing = env.routing
     question: _Question[Reply] = _Question(env, what, changes=changes)
     attempt = 0
@@ -97,7 +101,7 @@ async def ask_coordinator[Reply](
         await env.runtime.sleep_ms(max(pause_ms(attempt, env.runtime.random()), met.after_ms))
         raise Refused(met)
 
-    return await question.until_answered(once)
+    return await question.until_answered(once, most_ms=REPEAT_MS if is_limited else math.inf)
 
 
 async def ask_if_reachable[Reply](
@@ -155,12 +159,17 @@ class _Question[Reply]:
             self._limit.reschedule(asyncio.get_running_loop().time() + left_ms / 1000)
 
     async def until_answered(
-        self, once: Callable[[], Awaitable[Reply]], spent_ms: float = 0
+        self,
+        once: Callable[[], Awaitable[Reply]],
+        spent_ms: float = 0,
+        *,
+        most_ms: float = math.inf,
     ) -> Reply:
         """Call ``once`` until it gives the reply. Raises: as ``ask_owner``."""
         met: Refusal | None = None
+        timeout_ms = min(self._env.timeout_ms, most_ms)
         try:
-            async with asyncio.timeout((self._env.timeout_ms - spent_ms) / 1000) as self._limit:
+            async with asyncio.timeout((timeout_ms - spent_ms) / 1000) as self._limit:
                 while True:
                     try:
                         return await once()
@@ -169,14 +178,14 @@ class _Question[Reply]:
                         if met.kind not in HANDLED:
                             raise as_error(met, self._what) from None
         except TimeoutError:
-            raise self._late(met) from None
+            raise self._late(met, timeout_ms) from None
 
-    def _late(self, met: Refusal | None) -> WoodpeckerError:
+    def _late(self, met: Refusal | None, timeout_ms: float) -> WoodpeckerError:
         if self._erasing is not None:
             advice = "The erasure goes on: repeat the call to wait for it"
             return OutcomeUnknown(f"{self._what}: {self._erasing.message}. {advice}")
         because = (self._env.routing.trouble or "nobody answered") if met is None else met.message
-        seconds = self._env.timeout_ms / 1000
+        seconds = timeout_ms / 1000
         text = f"{self._what}: not done within {seconds:g} s: {because}"
         is_away = met is None or met.kind is ErrorCode.UNAVAILABLE
         routing = self._env.routing

@@ -7,6 +7,9 @@ coordinator's catalog by replaying its list of changes [C172].
 A coordinator overwrites a version of a record only if it wrote that version itself, or has written
 the head since reading it. A new coordinator puts its epoch into the head, which no earlier one may
 then write. It rewrites each record that the head names, so that no delayed write can land.
+
+[C174] The head may carry the record of a new channel, as an *intent*. That write then decides the
+creation, and concurrent creations share it. Whoever finds an intent without its record stores it.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -37,6 +40,19 @@ def pending(unsaved: Iterable[str], writing: Iterable[str]) -> tuple[str, ...]:
 def placeholder(name: str) -> VchannelRecord:
     """Return the tombstone that keeps a delayed write from creating a record [C171]."""
     return VchannelRecord(name=name, vcid=0, pchannel="", state=Life.DELETED)
+
+
+def with_intent(
+    stored: VchannelRecord | None, intent: VchannelRecord | None
+) -> VchannelRecord | None:
+    """Return the record that counts, if the head may have an intent for its name [C174].
+
+    An intent stays in the head until that is written again, so its channel may be deleted already.
+    """
+    if intent is None:
+        return stored
+    is_free = stored is None or (stored.state is Life.DELETED and stored.vcid < intent.vcid)
+    return intent if is_free else stored
 
 
 class CatalogVersion(NamedTuple):

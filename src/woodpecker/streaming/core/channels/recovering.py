@@ -14,6 +14,7 @@ from woodpecker.streaming.core.channels import growth, reconciling
 from woodpecker.streaming.core.channels.default_retention import without_mark
 from woodpecker.streaming.core.channels.modes import MODE, with_mark
 from woodpecker.streaming.core.channels.reconciling import Retention
+from woodpecker.streaming.core.channels.tombstones import tombstone_of
 from woodpecker.streaming.core.channels.topic_attributes import PREFIX, RETENTION
 from woodpecker.streaming.core.channels.topic_policy import with_policy
 from woodpecker.streaming.core.fold import Fold
@@ -79,9 +80,7 @@ def recovered(
         is_gone: says whether the log of a record that is not among them has deleted its channel.
     """
     after = {
-        name: replace(record, state=Life.DELETED)
-        if record.vcid not in found and is_gone(record)
-        else record
+        name: tombstone_of(record, 0) if record.vcid not in found and is_gone(record) else record
         for name, record in records.items()
     }
     # A topic has a lower vcid than its partitions, so it gets its record first.

@@ -1,0 +1,23 @@
+"""A small run of ``python -m benchmarks.short_channels``."""
+
+from functools import partial
+
+import pytest
+from benchmarks import short_channels
+
+from woodpecker.bench.distant.model import run_model
+
+pytestmark = pytest.mark.deep
+
+
+def test_concurrent_creations_share_their_writes():
+    assert run_model(short_channels.first_send)["puts_concurrent"] <= 2.5
+
+
+def test_channels_that_have_ended_leave_no_metadata():
+    work = partial(short_channels.turnover, channels=200, rounds=1, expires=False)
+    (before, after), _ = run_model(work)
+    assert (after["records"], after["notes"]) == (before["records"], before["notes"])
+    assert after["snapshot"] < before["snapshot"] + 1_000
+    # A log remembers the vcids of a bounded number of deleted channels.
+    assert after["checkpoints"] < before["checkpoints"] + 5_000
