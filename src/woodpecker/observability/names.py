@@ -456,6 +456,12 @@ class Gauge(Name):
         (),
         "finished broadcasts whose records wait to expire; of the leader",
     )
+    STREAM_TOMBSTONES = (
+        "stream_tombstones",
+        "records",
+        (),
+        "records of deleted channels that are known to wait for their removal; of the leader",
+    )
     STREAM_ERASURES = (
         "stream_erasures",
         "calls",

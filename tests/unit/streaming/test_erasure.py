@@ -70,6 +70,20 @@ def scene_of(cluster):
     return Scene(cluster.client, partial(contents_of, cluster.town))
 
 
+@pytest.mark.parametrize("was_interrupted", [False, True])
+def test_the_channels_with_a_prefix_are_erased(was_interrupted):
+    async def scenario(scene, _):
+        await scene.fill("acme.1", "acme.2", "other")
+        traces = [*scene.traces_of("acme.1"), *scene.traces_of("acme.2")]
+        if was_interrupted:
+            await scene.client.delete_channels(prefix="acme.")
+        assert holding(scene.contents(), traces)
+        await scene.client.delete_channels(prefix="acme.", erase=True)
+        assert holding(scene.contents(), traces) == []
+
+    on_stores(Kind.OBJECT, scenario)
+
+
 @pytest.mark.parametrize("mode", Kind)
 def test_one_of_many_idle_channels_is_erased(mode):
     async def scenario(scene, _):

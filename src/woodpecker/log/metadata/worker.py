@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
 from queue import SimpleQueue
@@ -44,14 +45,8 @@ class Job:
         except BaseException as error:  # noqa: BLE001  belongs to the caller, not to this thread
             return Outcome(error=error)
 
-    def answer(self, outcome: Outcome) -> None:
-        """Tell the caller."""
-        try:
-            self.loop.call_soon_threadsafe(self._resolve, outcome)
-        except RuntimeError:  # the loop is closed: nobody waits
-            return
-
-    def _resolve(self, outcome: Outcome) -> None:
+    def resolve(self, outcome: Outcome) -> None:
+        """Tell the caller. Call this on its event loop."""
         if self.future.done():
             return
         if outcome.error is None:
@@ -112,9 +107,20 @@ class DatabaseThread:
                     outcomes = self._together(neighbours)
                 except Exception as error:  # noqa: BLE001  else the thread ends, and all calls wait for ever
                     outcomes = [Outcome(error=error)] * len(neighbours)
-                for job, outcome in zip(neighbours, outcomes, strict=True):
-                    job.answer(outcome)
+                _answer(list(zip(neighbours, outcomes, strict=True)))
             else:
                 for job in neighbours:
-                    job.answer(job.run())
+                    _answer([(job, job.run())])
         return jobs[-1] is not None
+
+
+def _answer(done: Sequence[tuple[Job, Outcome]]) -> None:
+    """Wake each event loop only once, because that costs more than most calls."""
+    for loop, answers in groupby(done, key=lambda pair: pair[0].loop):
+        with suppress(RuntimeError):  # the loop is closed, so nobody waits
+            loop.call_soon_threadsafe(_resolve, list(answers))
+
+
+def _resolve(answers: Sequence[tuple[Job, Outcome]]) -> None:
+    for job, outcome in answers:
+        job.resolve(outcome)

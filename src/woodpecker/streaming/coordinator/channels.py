@@ -582,8 +582,7 @@ class ChannelManager:
                 return before or tombstone_of(waiting, now_ms)
             if state is Life.DELETED:
                 return tombstone_of(before, now_ms)
-            attributes = () if state is Life.DELETED else before.attributes
-            return replace(before, state=state, attributes=attributes)
+            return replace(before, state=state)
 
         stored = await self.catalog.change(name, decide, seen=seen)
         return Seen(record=stored.record, version=stored.version)

@@ -279,6 +279,7 @@ class CoordinatorTerm:
         unassigned = states.total() - states[Assignment.ASSIGNED]
         gauge(Gauge.STREAM_UNASSIGNED, 0 if is_over else unassigned)
         gauge(Gauge.STREAM_BROADCASTS_EXPIRING, 0 if is_over else self.broadcasts.expiring)
+        gauge(Gauge.STREAM_TOMBSTONES, 0 if is_over else self.channels.sweeper.waiting)
         gauge(Gauge.STREAM_ERASURES, 0 if is_over else self.erasures.waiting)
         gauge(Gauge.STREAM_ERASURE_AGE, 0 if is_over else self.erasures.waited_ms)
         counts = (
