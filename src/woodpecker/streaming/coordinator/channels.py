@@ -330,13 +330,13 @@ class ChannelManager:
             own_log=request.own_log,
             topic=topic,
         )
+        self._unfinished[request.name] = None
         if (stored := await self._create_at_once(new, seen)) is not None:
             return Seen(record=stored.record, version=stored.version)
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             return new if before is None or before.state is Life.DELETED else before
 
-        self._unfinished[request.name] = None
         try:
             stored = await self.catalog.change(request.name, decide, seen=seen)
         except Unavailable, StoreRefused:  # nothing was written
