@@ -88,6 +88,7 @@ _TARGETS = _dropped("The target has its own.")
 _REBUILT = _dropped("They are rebuilt, and no reader depends on the old ones.")
 _NO_SESSION = _dropped("A producer begins a new session in the new channel.")
 _ABORTED = _dropped("They are aborted, so no reader sees a part of one.")
+_NEWLY_IDLE = _dropped("The time until it expires starts again.")
 _JOIN = _dropped("They join again.")
 _FIRST_USER = _dropped("The first user who may use one becomes its owner.")
 
@@ -129,6 +130,21 @@ _MESSAGES = (
         "That a channel is finished",
         {"Fold": "finished"},
         (_KEPT, _KEPT, Cell(Fate.KEPT, "The promotion copies it, unless it is forced."), _KEPT),
+    ),
+    Part(
+        "The time of a channel's last message",
+        {"Fold": "last_writes"},
+        (
+            _KEPT,
+            _KEPT,
+            _dropped("The copy has the time at which the message arrived there."),
+            _KEPT,
+        ),
+    ),
+    Part(
+        "For how long a channel has been idle",
+        {"Fold": "time_marks"},
+        (_NEWLY_IDLE, _NEWLY_IDLE, _NEWLY_IDLE, _KEPT),
     ),
     Part(
         "What conditional writes rely on",

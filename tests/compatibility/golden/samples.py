@@ -14,6 +14,7 @@ from tests.compatibility.golden import (
     group_samples,
     growth_samples,
     hold_samples,
+    idleness_samples,
     journal_sample,
     mirror_samples,
     moved_group_samples,
@@ -543,6 +544,16 @@ BINARY = [
         file="stream-redrive-columns.v1",
         make=lambda: stream_samples.encode_columns(redrive_samples.COLUMNS),
         value=redrive_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-idleness-checkpoint.v9",
+        make=lambda: encode_checkpoint(idleness_samples.folded()),
+        value=idleness_samples.folded(),
+    ),
+    Golden(
+        file="stream-idleness-columns.v1",
+        make=lambda: stream_samples.encode_columns(idleness_samples.COLUMNS),
+        value=idleness_samples.COLUMNS,
     ),
     Golden(
         file="stream-owner-checkpoint.v9",

@@ -107,6 +107,8 @@ class _Fold(msgspec.Struct, array_like=True):
     group_owners: list[msgspec.Raw] = []
     key_guards: list[msgspec.Raw] = []
     finished: list[msgspec.Raw] = []
+    last_writes: list[msgspec.Raw] = []
+    time_marks: tuple[tuple[int, int, int], ...] = ()
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -141,10 +143,13 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "owners": msgspec.msgpack.Decoder(tuple[tuple[int, str], str]).decode,
     "key_guards": msgspec.msgpack.Decoder(tuple[int, KeyGuard]).decode,
     "finished": msgspec.msgpack.Decoder(tuple[int, int]).decode,
+    "last_writes": msgspec.msgpack.Decoder(tuple[int, int]).decode,
     "group_owners": msgspec.msgpack.Decoder(tuple[str, str]).decode,
 }
 # Most channels have a row in these tables, which consists only of numbers.
-_PLAIN_TABLES = frozenset(("offsets", "kept", "uncopied", "write_ends", "starts", "finished"))
+_PLAIN_TABLES = frozenset(
+    ("offsets", "kept", "uncopied", "write_ends", "last_writes", "starts", "finished")
+)
 _FIELDS = _Fold.__struct_fields__
 # The fields that each format stores.
 _NAMES = {
@@ -256,6 +261,8 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
 
 def _format_of(fold: Fold) -> int:
     if fold.owners or fold.group_owners or fold.key_guards or fold.finished:
+        return 9
+    if fold.last_writes or fold.time_marks:
         return 9
     if any(map(needs_level_12, fold.queues.values())):
         return 9

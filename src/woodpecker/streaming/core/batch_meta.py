@@ -16,6 +16,7 @@ from woodpecker.streaming.core.splits.records import Cede, SharedBytes
 from woodpecker.streaming.core.subscriptions.records import SubscriptionRecord
 from woodpecker.streaming.core.tables.finishes import Finish
 from woodpecker.streaming.core.tables.holds import ChangeHold
+from woodpecker.streaming.core.tables.idleness import Elapsed
 from woodpecker.streaming.core.tables.key_guards import GuardKeys
 from woodpecker.streaming.core.tables.owners import SetOwner
 from woodpecker.streaming.core.txn.records import TxnRecord
@@ -281,6 +282,7 @@ Body = (
     | SetOwner
     | GuardKeys
     | Finish
+    | Elapsed
     | Cede
     | SharedBytes
 )  # fmt: skip

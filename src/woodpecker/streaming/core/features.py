@@ -23,7 +23,7 @@
 12     a redrive reopens the originals of dead letters; channels grow under idle ordered queues;
        partitions with conditional writes take only their own keys; compaction follows moved keys;
        subscriptions, queues, groups and replicas have owners; the permissions ``use`` and ``save``;
-       finished channels
+       finished channels; the time of the last write, and expiry
        messages with ``deliver_after_s``, and the timetables of queues
 =====  =======================================================================================
 
@@ -72,6 +72,8 @@ CATALOG_INTENTS = FORGOTTEN_TOMBSTONES = 12
 FINISHES = 12
 # An older coordinator would take the log of a restore to have one topic.
 SHARED_RESTORES = 12
+# An older coordinator would let no channel expire, and an older leader could not measure that.
+EXPIRY = 12
 # An older leader would deliver delayed jobs at once, and could not read a queue's timetable [C1610].
 DELAYED_JOBS = 12
 

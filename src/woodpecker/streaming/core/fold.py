@@ -34,6 +34,7 @@ from woodpecker.streaming.core.features import (
     COPIES_BY_PARTITION,
     COUNTING,
     DELAYED_JOBS,
+    EXPIRY,
     REVERTS,
     SESSION_SWEEPS,
     SUBSCRIPTIONS_IN_LOG,
@@ -73,6 +74,12 @@ from woodpecker.streaming.core.tables.channels import (
 from woodpecker.streaming.core.tables.finishes import Finish, FinishTable
 from woodpecker.streaming.core.tables.groups import ConsumerGroupTable, GroupTable, ShareGroupTable
 from woodpecker.streaming.core.tables.holds import ChangeHold, HoldTable, ReleaseTable
+from woodpecker.streaming.core.tables.idleness import (
+    Elapsed,
+    LastWriteTable,
+    TimeMarks,
+    marks_after,
+)
 from woodpecker.streaming.core.tables.kafka_producers import KafkaProducerTable
 from woodpecker.streaming.core.tables.key_guards import GuardKeys, KeyGuardTable
 from woodpecker.streaming.core.tables.mirrors import (
@@ -129,6 +136,7 @@ class Fold:
         parent: the pchannel from which this log was split off, or "".
         ceded: what this log has given to its children, oldest first.
         changes: tells periodic jobs what has changed. It is neither stored nor copied.
+        time_marks: for how long the log had been served at some of its ticks [C1810].
     """
 
     changes: Changes = field(default_factory=Changes, repr=False)
@@ -144,6 +152,7 @@ class Fold:
     writes_from: int = -1
     parent: str = ""
     ceded: tuple[Cession, ...] = ()
+    time_marks: TimeMarks = ()
     vchannels: ChannelTable = field(default_factory=ChannelTable)
     sessions: ProducerTable = field(default_factory=ProducerTable)
     open: TransactionTable = field(default_factory=TransactionTable)
@@ -178,6 +187,7 @@ class Fold:
     group_owners: GroupOwnerTable = field(default_factory=GroupOwnerTable)
     key_guards: KeyGuardTable = field(default_factory=KeyGuardTable)
     finished: FinishTable = field(default_factory=FinishTable)
+    last_writes: LastWriteTable = field(default_factory=LastWriteTable)
 
     @property
     def low(self) -> int:
@@ -201,6 +211,16 @@ class Fold:
             return self.next_seq
         return max(channel.trim_before, self.archives.of(vcid).end_seq)
 
+    def last_message_ms(self, vcid: int) -> int:
+        """Return when a channel got its last message, even a removed one, or 0 if it never got any.
+
+        For a message from below feature level 12, only its create time is known.
+        """
+        if (tick := self.last_writes.get(vcid)) is not None:
+            return tick // 1000
+        known = self.offsets.get(vcid)
+        return 0 if known is None else max(0, min(known.newest_ms, self.last_tick // 1000))
+
     def child_for(self, vcid: int) -> str | None:
         """Return the child to which this log has ceded a channel, or None if it has not."""
         return child_for(self.ceded, vcid)
@@ -215,7 +235,7 @@ class Fold:
         column = meta.column
         body = column.body
         if isinstance(body, kinds.Records) and column.offset >= 0:
-            self._count(column, body.count, body.newest_ms)
+            self._count(column, body.count, body.newest_ms, meta.tick)
             if self.writes_from >= 0:
                 self.write_ends[column.vcid] = meta.seq, body.count
             if body.producer >= 0:
@@ -225,7 +245,7 @@ class Fold:
             self._advance(meta, body.size_bytes)
             return
         if column.offset >= 0:
-            self._count(column, count := delivered(body, meta.count), newest_of(meta))
+            self._count(column, count := delivered(body, meta.count), newest_of(meta), meta.tick)
             if self.writes_from >= 0:
                 if type(body) is Data and body.txn < 0:
                     self.write_ends[column.vcid] = meta.seq + count - 1, 1
@@ -268,8 +288,10 @@ class Fold:
             is_txn = isinstance(body, Data) and body.txn >= 0
             self.write_ends[meta.column.vcid] = meta.end - 1, count if is_txn else 1
 
-    def _count(self, column: StreamColumn, count: int, newest_ms: int) -> None:
+    def _count(self, column: StreamColumn, count: int, newest_ms: int, tick: int) -> None:
         vcid = column.vcid
+        if self.features >= EXPIRY:
+            self.last_writes[vcid] = tick
         self.offsets[vcid] = counted(self.offsets[vcid], count, newest_ms)
         if vcid not in self.uncopied and self.features >= ARCHIVE:
             self.uncopied[vcid] = column.low
@@ -302,6 +324,8 @@ class Fold:
             self.key_guards.apply(vcid, body, meta.seq)
         elif isinstance(body, Finish) and vcid in self.vchannels:
             self.finished[vcid] = meta.seq
+        elif isinstance(body, Elapsed):
+            self.time_marks = marks_after(self.time_marks, body, meta.tick, self.term)
         else:
             self._apply_control(meta, body, vcid)
             self.changes.note_record(vcid, meta.end if isinstance(body, _Removal) else 0)
@@ -351,6 +375,8 @@ class Fold:
             return
         if isinstance(body, kinds.Promote):
             last = self.mirrors.pop(vcid)
+            # The source may have got messages that were never copied [C1810].
+            self.time_marks = ()
             self.promotions[vcid] = self.offsets[vcid].next
             if self.features >= REVERTS:
                 self.promoted_copies[vcid] = last
@@ -476,6 +502,7 @@ class Fold:
         self.growths.pop(vcid, None)
         self.write_ends.pop(vcid, None)
         self.finished.pop(vcid, None)
+        self.last_writes.pop(vcid, None)
         self.key_guards.pop(vcid, None)
         self.mirrors.pop(vcid, None)
         self.promotions.pop(vcid, None)

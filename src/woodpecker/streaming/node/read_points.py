@@ -104,6 +104,7 @@ async def _unproven(leader: PchannelLeader, request: GetReadPoint) -> ReadPoint:
         stored_bytes=occupied_bytes(fold, vcid, earliest=leader.earliest),
         archived_bytes=archive.content_bytes,
         created_tick=channel.tick,
+        last_message_ms=fold.last_message_ms(vcid),
         tombstones_end=Position(*archive.tombstones_end) if any(archive.tombstones_end) else None,
         clean_end=Position(archive.slices[clean - 1].end_seq) if clean else None,
         erased_end=_erased_end(leader, vcid),

@@ -560,7 +560,7 @@ class MessageCounts(_message.Message):
     def __init__(self, messages: _Optional[int] = ..., offsets: _Optional[int] = ..., recent: _Optional[int] = ...) -> None: ...
 
 class ReadPoint(_message.Message):
-    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end", "clean_end", "erased_end", "originals", "cuts", "counts", "is_finished")
+    __slots__ = ("last_message_ms", "position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end", "clean_end", "erased_end", "originals", "cuts", "counts", "is_finished")
     class OriginalsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -568,6 +568,7 @@ class ReadPoint(_message.Message):
         key: int
         value: int
         def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    LAST_MESSAGE_MS_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     READ_BYTES_FIELD_NUMBER: _ClassVar[int]
     OWN_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -582,6 +583,7 @@ class ReadPoint(_message.Message):
     CUTS_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
     IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
+    last_message_ms: int
     position: _values_pb2.Position
     read_bytes: int
     own_bytes: int
@@ -596,7 +598,7 @@ class ReadPoint(_message.Message):
     cuts: _containers.RepeatedCompositeFieldContainer[_values_pb2.GrowthCut]
     counts: MessageCounts
     is_finished: bool
-    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., erased_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ..., counts: _Optional[_Union[MessageCounts, _Mapping]] = ..., is_finished: bool = ...) -> None: ...
+    def __init__(self, last_message_ms: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., erased_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ..., counts: _Optional[_Union[MessageCounts, _Mapping]] = ..., is_finished: bool = ...) -> None: ...
 
 class GetReadPointsRequest(_message.Message):
     __slots__ = ("partitions",)

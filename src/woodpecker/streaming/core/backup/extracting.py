@@ -157,6 +157,7 @@ def add_partition(
     # The record may be older than a growth that the logs show.
     if cuts := tuple(cut for cut in source.growths.of(old) if cut.count <= topic.partitions):
         fold.growths[vcid] = cuts
+    fold.last_writes.update({vcid: source.last_writes[old]} if old in source.last_writes else {})
     if old in source.finished:
         fold.finished[vcid] = fold.next_seq - 1
     if old in source.key_guards:
