@@ -36,6 +36,7 @@ from tests.combinations.day.delayed_jobs import DelayedJobs
 from tests.combinations.day.erasure import Erased
 from tests.combinations.day.expiry import Expiring, Unjoined
 from tests.combinations.day.feature import Feature
+from tests.combinations.day.finishing import Finishing
 from tests.combinations.day.memory import SmallBudget
 from tests.combinations.day.merged_calls import MergedCalls
 from tests.combinations.day.replicas import Replicated
@@ -76,7 +77,7 @@ CHOICES = {
     "memory": {"ample": Feature, "small_budget": SmallBudget},
     "process": {"idle": Feature, "full": FullProcess},
     "state": {"no_replicas": Feature, "replicas": Replicated},
-    "calls": {"few": Feature, "merged": MergedCalls, "delayed": DelayedJobs},
+    "calls": {"few": Feature, "merged": MergedCalls, "finish": Finishing, "delayed": DelayedJobs},
     "deletion": {"unhurried": Feature, "erased": Erased},
 }
 
