@@ -568,7 +568,8 @@ class Fold:
     def _change_archives(self, record: ChangeArchives, tick: int) -> None:
         """Apply changes that the rules of ``core/archive/rules.py`` have admitted."""
         new = {obj.token: obj for obj in record.objects}
-        self.changes.note(*[change.vcid for change in (*record.extensions, *record.replacements)])
+        self.changes.note(*[extension.vcid for extension in record.extensions])
+        self.changes.note(*[replacement.vcid for replacement in record.replacements])
         for extension in record.extensions:
             self.archive_objects.add_slices(extension.slices, new, tick)
             self._extend_archive(extension, tick)
