@@ -198,6 +198,10 @@ async def trim(service):
     return of_channel(requests.AppendControl, term=term, kind="vc-trim")(service)
 
 
+async def finish_channel(service):
+    return FinishChannel(name=await new_topic(service))
+
+
 async def delete_channel(service):
     return requests.DeleteChannel(name=await new_topic(service), request=service.fresh("r"))
 
@@ -449,8 +453,7 @@ GRPC = {
     ),
     "ChangeChannel": (MANAGE, fixed(requests.ChangeChannel(name=TOPIC, retention_age_s=0))),
     "DeleteChannel": (MANAGE, unary(delete_channel)),
-    # The channel has another number, so it stays open for the other cases.
-    "FinishChannel": (MANAGE, fixed(FinishChannel(name=TOPIC, vcid=1 << 40))),
+    "FinishChannel": (MANAGE, unary(finish_channel)),
     "AppendControl to trim": (MANAGE, unary(trim)),
     "AppendControl": (NO_USER, unary(of_channel(requests.AppendControl, term=1, kind="vc-keep"))),
     "DescribeCluster": (OPERATE, fixed(requests.DescribeCluster())),
