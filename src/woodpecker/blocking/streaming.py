@@ -218,6 +218,7 @@ class StreamingClient(Shown, Handle):
         retention_bytes: int | None = None,
         protected: bool = False,
         mode: str | None = None,
+        expire_after_s: int | None = None,
     ) -> list[Channel]:
         """Create many channels. See ``woodpecker.streaming.StreamingClient.create_channels``."""
         work = self._inner.create_channels(
@@ -231,6 +232,7 @@ class StreamingClient(Shown, Handle):
             retention_bytes=retention_bytes,
             protected=protected,
             mode=mode,
+            expire_after_s=expire_after_s,
         )
         return [Channel(made, self._portal) for made in self._portal.call(work)]
 
@@ -302,6 +304,11 @@ class Channel(Shown):
     def protected(self) -> bool:
         """Whether the service refuses to delete the channel."""
         return self._inner.protected
+
+    @property
+    def expire_after_s(self) -> int | None:
+        """The time without a write after which the channel is deleted, or None if it never is."""
+        return self._inner.expire_after_s
 
     @property
     def vcid(self) -> int:

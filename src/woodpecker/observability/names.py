@@ -202,6 +202,12 @@ class Counter(Name):
         ("result",),
         "proofs of ownership asked of the manifest (owner, replaced, unknown)",
     )
+    STREAM_EXPIRED_CHANNELS = (
+        "stream_expired_channels",
+        "channels",
+        (),
+        "idle channels that the coordinator has deleted because of their expire_after_s",
+    )
     STREAM_CHECKPOINTS = "stream_checkpoints", "checkpoints", (), "checkpoints written"
     STREAM_ATTACH_RETRIES = (
         "stream_attach_retries",
@@ -473,6 +479,12 @@ class Gauge(Name):
         "ms",
         (),
         "how long the oldest unfinished erasure has waited; of the leader",
+    )
+    STREAM_EXPIRING_CHANNELS = (
+        "stream_expiring_channels",
+        "channels",
+        ("state",),
+        "channels that can expire: waiting, held (idle, but needed), due; of the leader",
     )
     STREAM_FOLLOWERS = "stream_followers", "streams", (), "clients that follow the leader's map"
 

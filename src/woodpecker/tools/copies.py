@@ -104,7 +104,12 @@ _MESSAGES = (
     Part(
         "Topic settings, retention and protection",
         {"VchannelRecord": "attributes retention_age_s", "Fold": "policies"},
-        (_KEPT, _KEPT, Cell(Fate.KEPT, "Other attributes are not copied."), _KEPT),
+        (
+            _KEPT,
+            _KEPT,
+            Cell(Fate.KEPT, "Other attributes and `expire_after_s` are not copied."),
+            _KEPT,
+        ),
     ),
     Part(
         "Where messages were removed",
@@ -320,7 +325,7 @@ _INTERNAL = (
     _internal(
         "Changes that are under way",
         {
-            "VchannelRecord": "deletion deleted_ms is_policy_unsettled growing_to",
+            "VchannelRecord": "deletion pending_deletion deleted_ms is_policy_unsettled growing_to",
             "CatalogHead": "intents",
             "BroadcastRecord": "payload resources reason",
             "BroadcastKey": "before",

@@ -37,6 +37,7 @@ from tests.combinations.day.erasure import Erased
 from tests.combinations.day.expiry import Expiring, Unjoined
 from tests.combinations.day.feature import Feature
 from tests.combinations.day.finishing import Finishing
+from tests.combinations.day.idle_channels import Conditional
 from tests.combinations.day.memory import SmallBudget
 from tests.combinations.day.merged_calls import MergedCalls
 from tests.combinations.day.replicas import Replicated
@@ -78,7 +79,7 @@ CHOICES = {
     "process": {"idle": Feature, "full": FullProcess},
     "state": {"no_replicas": Feature, "replicas": Replicated},
     "calls": {"few": Feature, "merged": MergedCalls, "finish": Finishing, "delayed": DelayedJobs},
-    "deletion": {"unhurried": Feature, "erased": Erased},
+    "deletion": {"unhurried": Feature, "erased": Erased, "conditional": Conditional},
 }
 
 # Pairs that cannot exist.

@@ -49,6 +49,7 @@ from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.adoption import AdoptSnapshots
 from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
+from woodpecker.streaming.requests.deleting import DeletePartition, MeasureIdleness
 from woodpecker.streaming.requests.erasure import ScrubLog
 from woodpecker.streaming.requests.finishing import FinishChannel, FinishPartition
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
@@ -399,6 +400,8 @@ GRPC = {
             of_channel(GuardPartition, step=GuardStep.CHECK, topic=TOPIC, number=0, partitions=1)
         ),
     ),
+    "DeletePartition": (NO_USER, unary(of_channel(DeletePartition, term=1, epoch=0, number=0))),
+    "MeasureIdleness": (NO_USER, fixed(MeasureIdleness(pchannel="p0", record_after_ms=1_000))),
     "FinishPartition": (NO_USER, unary(of_channel(FinishPartition))),
     "AgreeOnKeys": (NO_USER, fixed(AgreeOnKeys(name=TOPIC, vcid=1, partitions=1))),
     "ListHolds": (NO_USER, unary(of_channel(holds.ListHolds))),

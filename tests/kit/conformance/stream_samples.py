@@ -43,6 +43,12 @@ from woodpecker.streaming.requests.backup import (
     RestoreShareGroup,
 )
 from woodpecker.streaming.requests.broadcasts import BroadcastChecked, CheckBroadcast, SendBroadcast
+from woodpecker.streaming.requests.deleting import (
+    DeletePartition,
+    Idleness,
+    MeasureIdleness,
+    PartitionFate,
+)
 from woodpecker.streaming.requests.erasure import ScrubLog, ScrubState
 from woodpecker.streaming.requests.finishing import FinishChannel, FinishPartition
 from woodpecker.streaming.requests.groups import (
@@ -637,6 +643,23 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (
         ScrubLog(pchannel="p0", token="a" * 32, stage=2),
         ScrubState(obstacle="a backup", is_needed=True, moved_bytes=7),
+    ),
+    (
+        DeletePartition(
+            pchannel="p0",
+            term=3,
+            vcid=7,
+            epoch=2,
+            number=9,
+            unchanged_since=Position(9, 1),
+            origin=PartitionId(7, 0, 5),
+            idle_s=60,
+        ),
+        PartitionFate(is_deleted=True),
+    ),
+    (
+        MeasureIdleness(pchannel="p0", record_after_ms=500, vcids=[7, 8], idle_s=[60, 90]),
+        Idleness(left_ms=[1_500, -1]),
     ),
     (
         GetErasure(pchannel="p0", vcids=[7, 8]),

@@ -5,6 +5,7 @@ from tests.kit.stream_model.archive.cases import ARCHIVE
 from tests.kit.stream_model.archive.join_cases import JOINS
 from tests.kit.stream_model.archive.overlap_cases import OVERLAP
 from tests.kit.stream_model.catalog.cases import CATALOG
+from tests.kit.stream_model.channel_life import CHANNEL_LIFE
 from tests.kit.stream_model.compact import COMPACTED
 from tests.kit.stream_model.conditions import CONDITIONS
 from tests.kit.stream_model.consumers import CONSUMERS
@@ -50,6 +51,7 @@ PARTS = (
     GROWTH,
     CONDITIONS,
     CATALOG,
+    CHANNEL_LIFE,
     RESTORES,
     STAMPS,
     LOGINS,

@@ -29,6 +29,7 @@ SEQ = 7
 _NATIVE = {HolderKind.SUBSCRIPTION, HolderKind.QUEUE, HolderKind.BACKUP, HolderKind.REPLICA}
 PROMISED: dict[Removal, set[HolderKind]] = {
     Removal.RETENTION: _NATIVE,
+    Removal.EXPIRY: _NATIVE,
     Removal.MIRROR: _NATIVE,
     Removal.DELETE_RECORDS: _NATIVE,
     Removal.TOMBSTONES: _NATIVE,

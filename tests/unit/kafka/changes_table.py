@@ -55,7 +55,7 @@ NATIVE = {
             ConfigureShareGroup, CreateQueue, FindTxn, FinishPartition, FinishRestore,
             GuardPartition, PauseLog, PromotePartitions,
             Release, RestoreGroup, RestoreShareGroup, RevertPartitions, Roll, SetDefaultRetention,
-            SetHold, SplitLog, WriteTxnMarkers"""
+            SetHold, SplitLog, WriteTxnMarkers, DeletePartition"""
         ),
         NOBODY,
     ),
@@ -106,6 +106,7 @@ OTHERS = {
         GetCommitted, GetDefaultRetention, GetPart, GetReadPoint, GetReadPoints, ListBroadcasts,
         ListChannels, ListCopiedGroups, ListCursors, ListEnds, ListHolds, ListQueues,
         GetErasure, ListLetterSenders, ListMovedKeys, ListSlowestGroups, Locate, LocateLast,
+        MeasureIdleness,
         MeasureBacklog, Prove, Reach, ReportReplicas, ScrubLog, Status, SyncCatalog, VerifyTxn"""
     ),
     "kafka": _listed(

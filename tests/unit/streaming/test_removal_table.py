@@ -150,6 +150,7 @@ def compact(delete_retention_ms):
 
 REMOVERS = {
     Removal.RETENTION: [partial(alter, retention_age_s=60), partial(alter, retention_bytes=1)],
+    Removal.EXPIRY: [partial(alter, expire_after_s=60)],
     Removal.MIRROR: [in_source],
     Removal.DELETE_RECORDS: [by_kafka],
     Removal.TRIM: [trim],
@@ -196,6 +197,12 @@ async def held_channels(world, kinds):
 
 async def effect_of(removal, kind, channel, named):
     """Tell from a channel's messages what a removal has done about its holder."""
+    if removal is Removal.EXPIRY:
+        try:
+            assert len(await offsets_in(channel)) == len(FINISHED) + len(NEEDED)
+        except wp.NotFound:
+            return Effect.PASSES
+        return Effect.STOPS
     left = [] if removal is Removal.DELETION else await offsets_in(channel)
     if named is REFUSED:
         assert len(left) == len(FINISHED) + len(NEEDED)
@@ -226,6 +233,7 @@ async def test_each_removal_treats_each_holder_as_the_table_says(removal, remove
     async with a_world(is_mirror=removal is Removal.MIRROR) as world:
         channels = await held_channels(world, [NOBODY, *HolderKind])
         named = {kind: await remove(world, channel) for kind, channel in channels.items()}
+        await asyncio.sleep(130 if removal is Removal.EXPIRY else 0)
         for _ in range(3 if removal in IN_BACKGROUND else 0):
             await asyncio.sleep(130)
             for channel in channels.values():
@@ -255,6 +263,7 @@ REMOVING_FILES = {
     "streaming/node/holds.py": [Removal.REPLICA_TRIM],
     "streaming/node/mirror/partitions.py": [Removal.MIRROR],
     "streaming/node/read/moving_starts.py": [Removal.RETENTION, Removal.TRIM, Removal.FORCED_TRIM],
+    "streaming/node/write/deleting.py": [Removal.EXPIRY, Removal.DELETION],
 }
 # The fold's tables of named things, with the holders in them or why they hold nothing.
 NAMED_TABLES = {

@@ -54,6 +54,7 @@ ALTERED = (
     "compaction",
     "attributes",
     "protected",
+    "expire_after_s",
 )
 SETTINGS = (
     "retention_age_s",
@@ -63,6 +64,7 @@ SETTINGS = (
     "own_log",
     "mode",
     "protected",
+    "expire_after_s",
 )
 WITHHELD = "withheld, because you lack the ACL describe-configs on this topic"
 MOST_READ = 20  # bytes of log for each byte of the channel, before a log of its own is advised
@@ -123,6 +125,14 @@ NewAge = Annotated[
         parser=retention_age(),
         metavar="N|7d",
         help="Remove messages that are older than this. 0 means no limit.",
+    ),
+]
+ExpireAfter = Annotated[
+    int | None,
+    typer.Option(
+        parser=retention_age(),
+        metavar="N|30d",
+        help="Delete the whole channel once nothing has been written for this long. 0 means never.",
     ),
 ]
 ForcedGrowth = Annotated[
@@ -195,6 +205,7 @@ def create(
     min_cleanable_dirty_ratio: policy.DirtyRatio = None,
     delete_retention_ms: policy.DeleteRetention = None,
     protected: Protected = None,
+    expire_after_s: ExpireAfter = None,
 ) -> None:
     """Create one or more channels."""
     session: Session = ctx.obj
@@ -219,6 +230,7 @@ def create(
         "compact": compaction or False,
         "retention_bytes": retention_bytes,
         "protected": bool(protected),
+        "expire_after_s": expire_after_s,
     }
 
     async def work(client: StreamingClient) -> None:
@@ -255,6 +267,7 @@ def _differences(channel: ClientChannel, wanted: dict[str, Any]) -> dict[str, bo
         "own_log": wanted["own_log"] and not channel.own_log,
         "mode": wanted["mode"] not in (None, channel.mode),
         "protected": wanted["protected"] and not channel.protected,
+        "expire_after_s": wanted["expire_after_s"] not in (None, channel.expire_after_s or 0),
     }
 
 
@@ -348,6 +361,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
         from woodpecker.streaming.client.locating import partitions_of
         from woodpecker.streaming.client.policy import compaction_of
         from woodpecker.streaming.client.read_points import read_points
+        from woodpecker.streaming.core.channels.expiry import expire_after_s
         from woodpecker.streaming.core.channels.protection import is_protected
         from woodpecker.streaming.core.mirror.source import source_of
         from woodpecker.streaming.requests import ListCursors
@@ -365,6 +379,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
             "compaction": compaction_of(info),
             "protected": is_protected(info.attributes),
             "finished": first.is_finished,
+            "expire_after_s": expire_after_s(info.attributes),
             "mirror": None if source is None else asdict(source),
             "not_enforced": caveats_of(info),
             "read_point": {"seq": position.seq, "tick": position.tick, "term": position.term},
@@ -415,6 +430,8 @@ def _print_description(name: str, found: dict[str, Any]) -> None:
     )
     if described := found.pop("replicas"):
         found["replicas"] = "\n".join(map(summary, described))
+    if found["expire_after_s"] is None:
+        del found["expire_after_s"]
     found["mode"] = found["mode"] or "that of the cluster"
     found["compaction"] = policy.compaction_text(found["compaction"])
     if source := found.pop("mirror"):
@@ -467,6 +484,7 @@ def alter(
     min_cleanable_dirty_ratio: policy.DirtyRatio = None,
     delete_retention_ms: policy.DeleteRetention = None,
     protected: Protected = None,
+    expire_after_s: ExpireAfter = None,
     force: ForcedGrowth = False,
     if_number: IfNumber = None,
     yes: Yes = False,
@@ -474,7 +492,8 @@ def alter(
     """Change the settings of a channel.
 
     Settings that you do not give keep their values. If the change makes messages expire that the
-    channel has now, the command counts them and asks.
+    channel has now, the command counts them and asks. It also asks if the whole channel may then
+    expire at once.
     """
     session: Session = ctx.obj
     session.writable()
@@ -485,12 +504,14 @@ def alter(
         min_cleanable_dirty_ratio,
         delete_retention_ms,
     )
-    given = {partitions, retention_age_s, retention_bytes, compact, protected}
+    given = {partitions, retention_age_s, retention_bytes, compact, protected, expire_after_s}
     if given == {None} and not attributes:
         raise InvalidRequest(
             "nothing to change: give --partitions, --retention-age-s, --retention-bytes, --compact, "
-            "--protected or --attribute"
+            "--protected, --expire-after-s or --attribute"
         )
+    if not yes and (expire_after_s or protected is False or attributes):
+        _confirm_expiry(session, name, expire_after_s, protected, attributes)
     if not yes and (retention_age_s or retention_bytes or compact is not None or attributes):
         _confirm_change(session, name, retention_age_s, retention_bytes, compaction, attributes)
 
@@ -503,6 +524,7 @@ def alter(
             compact=compaction,
             retention_bytes=retention_bytes,
             protected=protected,
+            expire_after_s=expire_after_s,
             force=force,
             if_vcid=if_number,
         )
@@ -512,6 +534,24 @@ def alter(
         session.report(facts, f"changed channel {name}")
 
     with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)
+
+
+def _confirm_expiry(
+    session: Session,
+    name: str,
+    after_s: int | None,
+    protected: bool | None,
+    attributes: dict[str, str],
+) -> None:
+    from woodpecker.cli.channel.expiring import confirm_losses, whole_loss
+    from woodpecker.streaming.client.policy import expiry_in, protection_in
+
+    given = (*attributes.items(), *expiry_in(after_s), *protection_in(protected))
+    confirm_losses(
+        with_streaming(
+            session, lambda client: whole_loss(client, name, given), timeout_s=ASK_TIMEOUT_S
+        )
+    )
 
 
 def _confirm_change(

@@ -1,5 +1,6 @@
 """Asks before a change of settings makes messages expire that a channel has now."""
 
+import math
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
@@ -11,9 +12,11 @@ from woodpecker.cli.common.output import bytes_text, counted
 from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.streaming.client.locating import locate
 from woodpecker.streaming.client.read_points import read_points
+from woodpecker.streaming.core.channels import expiry, protection
 from woodpecker.streaming.core.channels.keeping import Settings, stricter
-from woodpecker.streaming.core.channels.topic_attributes import RETENTION
+from woodpecker.streaming.core.channels.topic_attributes import PREFIX, RETENTION, Attributes
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, policy_of
+from woodpecker.streaming.core.refusals import Refused
 
 if TYPE_CHECKING:
     from woodpecker.streaming.client.client import StreamingClient
@@ -66,6 +69,34 @@ async def _lost(
     if lower - {RETENTION, RETENTION_BYTES} and (count := await older(0)):
         texts.append(f"the replaced and deleted values among {count}")
     return texts
+
+
+async def whole_loss(client: StreamingClient, name: str, given: Attributes) -> list[str]:
+    """Describe a channel if these attributes let it expire at once. Holds only delay that."""
+    env = client.environment
+    info, *others = await locate(env, name)
+    try:
+        given = expiry.activated(given)
+        given = (
+            protection.activated(given) if PREFIX + protection.PROTECTED in dict(given) else given
+        )
+    except Refused:
+        # The coordinator refuses what is invalid, and says why.
+        return []
+    before_s, after_s = map(_expiry_s, (info.attributes, (*info.attributes, *given)))
+    if others or info.topic or after_s >= before_s:
+        return []
+    (point,) = await read_points(env, [info])
+    active_ms = point.last_message_ms or point.created_tick // 1000
+    idle_s = (env.runtime.now_us() // 1000 - active_ms) // 1000
+    if idle_s < after_s:
+        return []
+    return [f"the whole channel {name}, which has been idle for {counted(idle_s, 'second')}"]
+
+
+def _expiry_s(attributes: Attributes) -> float:
+    after_s = expiry.expire_after_s(attributes)
+    return math.inf if after_s is None or protection.is_protected(attributes) else after_s
 
 
 def confirm_losses(texts: Sequence[str]) -> None:

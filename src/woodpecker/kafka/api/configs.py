@@ -51,6 +51,7 @@ from woodpecker.kafka.wire.topics_api import (
     SettingSynonym,
 )
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.channels.expiry import EXPIRE_AFTER
 from woodpecker.streaming.core.channels.modes import MODE, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.mirror.source import (
@@ -221,8 +222,8 @@ def _changes(
 ) -> dict[str, str | None]:
     if isinstance(resource, ChangedResource):
         return {setting.name: _changed(setting, stored) for setting in resource.configs}
-    # A tool that replaces all settings to change one must not lift a protection or lose the mode.
-    reset = dict.fromkeys(name for name in stored if name not in (PROTECTED, MODE))
+    # A tool that replaces all settings to change one must not lose what Kafka does not have.
+    reset = dict.fromkeys(name for name in stored if name not in (PROTECTED, MODE, EXPIRE_AFTER))
     return reset | {setting.name: setting.value for setting in resource.configs}
 
 

@@ -14,6 +14,7 @@ from woodpecker.kafka.batches import BatchRules
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.kafka_records import BATCH_MAX_BYTES
 from woodpecker.streaming.core.archive.timing import LEAST_LAG_MS
+from woodpecker.streaming.core.channels.expiry import EXPIRE_AFTER
 from woodpecker.streaming.core.channels.modes import MODE, MODES, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import (
@@ -50,7 +51,7 @@ MIN_IN_SYNC = "min.insync.replicas"
 OWN_LOG = "woodpecker.own.log"
 # Release 81fc9c8 stored these and ignored them, so they apply only once they are set again.
 BATCH_SETTINGS = frozenset({MAX_BYTES, TIME_TYPE, AFTER_MS, BEFORE_MS})
-NEED_ACTIVATION = BATCH_SETTINGS.union(POLICY_SETTINGS, [PROTECTED])
+NEED_ACTIVATION = BATCH_SETTINGS.union(POLICY_SETTINGS, [PROTECTED, EXPIRE_AFTER])
 INACTIVE = (
     "it was stored without being applied; `woodpecker cluster upgrade --apply-stored-settings` "
     "applies it"
@@ -133,6 +134,7 @@ SETTINGS = {
     OWN_LOG: Setting(_APPLIED, Type.BOOLEAN),
     MODE: Setting(_APPLIED, Type.STRING, words=MODES),
     PROTECTED: Setting(_APPLIED, Type.BOOLEAN),
+    EXPIRE_AFTER: Setting(_APPLIED, Type.LONG),
     RETENTION_BYTES: Setting(_APPLIED, Type.LONG, "-1", least=-LONG_MAX - 1),
     DELETE_RETENTION: Setting(_APPLIED, Type.LONG, "86400000"),
     MAX_LAG: Setting(_APPLIED, Type.LONG, str(LONG_MAX), least=1),

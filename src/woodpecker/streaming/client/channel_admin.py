@@ -28,6 +28,7 @@ from woodpecker.streaming.client.subscriptions.admin import (
 )
 from woodpecker.streaming.client.trimming import ChannelTrim, all_of, trim
 from woodpecker.streaming.client.write.conditions import Since, condition_of
+from woodpecker.streaming.core.channels.expiry import expire_after_s
 from woodpecker.streaming.core.values import ANYTHING, Boundary, Position, Start, Where
 from woodpecker.streaming.requests.finishing import FinishChannel
 from woodpecker.streaming.requests.replicas import DeleteReplica, ReplicaRef
@@ -74,6 +75,11 @@ class ChannelAdmin(QueueAdmin):
             Unavailable: No leader answered in time.
         """
         return (await self._layout.read_point(self._info)).is_finished
+
+    @property
+    def expire_after_s(self) -> int | None:
+        """The time without a write after which the channel is deleted, or None if it never is."""
+        return expire_after_s(self._info.attributes)
 
     async def subscriptions(self) -> list[SubscriptionState]:
         """Return the state of each subscription in each partition, sorted by name.

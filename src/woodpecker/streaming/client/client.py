@@ -32,6 +32,7 @@ from woodpecker.streaming.client.policy import (
     Compaction,
     as_attributes,
     checked_amount,
+    expiry_in,
     mode_in,
     protection_in,
     settings_in,
@@ -97,6 +98,7 @@ class StreamingClient:
         )
         self._lanes: Lanes | None = None
         self._layouts = Layouts(self._env)
+        self._can_expire = False
         self._is_closed = False
 
     def __repr__(self) -> str:
@@ -165,14 +167,15 @@ class StreamingClient:
         retention_bytes: int | None = None,
         protected: bool = False,
         mode: str | None = None,
+        expire_after_s: int | None = None,
     ) -> Channel:
         """Create a channel and return it.
 
         Args:
             name: The name of the channel.
             exist_ok: If the channel exists, open it and leave its options unchanged. If you give a
-                limit or ``compact``, it must keep at least as much as a new channel would. If you
-                give ``protected``, it must be protected.
+                limit, an expiry or ``compact``, it must keep at least as much as a new channel would.
+                If you give ``protected``, it must be protected.
             retention_age_s: Messages older than this may be removed. With None, there is no age
                 limit.
             attributes: Your own keys and values to store with the channel, as strings.
@@ -188,6 +191,9 @@ class StreamingClient:
             mode: Where new messages are written first: ``"quorum"`` or ``"file"`` for low latency,
                 or ``"object"`` for low cost. It cannot be changed later. With None, the channel
                 follows the cluster's mode.
+            expire_after_s: Delete the whole channel once nothing has been written to it for this
+                long, unless it is protected or a holder needs its messages. It must have one
+                partition.
         Raises:
             AlreadyExists: The channel exists, and ``exist_ok`` is false, or it keeps less or is
                 less protected than you ask for.
@@ -207,6 +213,7 @@ class StreamingClient:
                 *as_attributes(settings),
                 *protection_in(protected or None),
                 *mode_in(mode),
+                *expiry_in(expire_after_s),
             ),
             partitions=partitions,
             own_log=own_log,
@@ -215,13 +222,14 @@ class StreamingClient:
             activate=tuple(settings),
         )
         self._check()
+        await self._check_expiry(expire_after_s)
         announcements = self._layouts.announcements
         try:
             info = await ask_coordinator(
                 self._env, request, f"create channel {name!r}", changes=True
             )
         except AlreadyExists:
-            asks = retention_age_s or retention_bytes or compact or protected
+            asks = retention_age_s or retention_bytes or compact or protected or expire_after_s
             if exist_ok and topic_if_first(name) and not asks:
                 return await self.open_channel(name)
             raise
@@ -240,6 +248,7 @@ class StreamingClient:
         retention_bytes: int | None = None,
         protected: bool = False,
         mode: str | None = None,
+        expire_after_s: int | None = None,
     ) -> list[Channel]:
         """Create many channels concurrently, and return them in the order of ``names``.
 
@@ -268,6 +277,7 @@ class StreamingClient:
                     retention_bytes=retention_bytes,
                     protected=protected,
                     mode=mode,
+                    expire_after_s=expire_after_s,
                 )
 
         at_once = CREATE_AT_ONCE
@@ -278,6 +288,12 @@ class StreamingClient:
             tasks = [scope.task(work(), "create channels") for _ in wanted[:at_once]]
             await asyncio.gather(*tasks)
         return [made[number] for number in range(len(wanted))]
+
+    async def _check_expiry(self, expire_after_s: int | None) -> None:
+        # A feature level is never lowered, so one request serves all later channels.
+        if expire_after_s and not self._can_expire:
+            await deleting.require_level(self._env, "expire_after_s")
+            self._can_expire = True
 
     async def open_channel(self, name: str) -> Channel:
         """Open an existing channel, or one of its partitions with a name such as ``orders:3``.
@@ -300,6 +316,7 @@ class StreamingClient:
         compact: bool | Compaction | None = None,
         retention_bytes: int | None = None,
         protected: bool | None = None,
+        expire_after_s: int | None = None,
         force: bool = False,
         if_vcid: int | None = None,
     ) -> Channel:
@@ -315,6 +332,8 @@ class StreamingClient:
             compact: Turn compaction on or off. This does not change retention by age or size.
             retention_bytes: The size limit of each partition. 0 removes the limit.
             protected: Turn the protection against deleting the channel on or off.
+            expire_after_s: The idle time after which the channel is deleted, which may include the
+                time before this call. 0 means never.
             force: Add the partitions even if an ordered queue has unfinished jobs. A key's new jobs
                 may then run before its waiting ones.
             if_vcid: Treat the channel as missing unless this is its ``vcid``. A channel that is
@@ -335,6 +354,7 @@ class StreamingClient:
                 *_texts(attributes or {}),
                 *as_attributes(settings),
                 *protection_in(protected),
+                *expiry_in(expire_after_s),
             ),
             compact=None if compact is None else bool(compact),
             retention_bytes=checked_amount("retention_bytes", retention_bytes),
@@ -342,6 +362,7 @@ class StreamingClient:
             force=force is True,
             vcid=_vcid(if_vcid),
         )
+        await self._check_expiry(expire_after_s)
         announcements = self._layouts.announcements
         try:
             info = await ask_coordinator(

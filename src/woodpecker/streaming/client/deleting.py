@@ -30,9 +30,9 @@ async def delete(
         at = condition_of(since, (), 0, env.settings).boundary(0)
         position = Position(at.seq, at.index, term=at.term)
         request = replace(request, unchanged_since=position, origin=at.origin)
-        await _require_level(env, "unchanged_since in a deletion")
+        await require_level(env, "unchanged_since in a deletion")
     elif erase:
-        await _require_level(env, "erase")
+        await require_level(env, "erase")
     await ask_coordinator(env, request, f"delete channel {name!r}", changes=True)
 
 
@@ -40,7 +40,7 @@ async def delete_under(env: Environment, prefix: str, *, erase: bool) -> list[st
     """Delete the channels with a prefix. Raises: as ``StreamingClient.delete_channels``."""
     check_prefix(prefix)
     if erase:
-        await _require_level(env, "erase")
+        await require_level(env, "erase")
     deleted: dict[str, int] = {}
     refused: dict[str, InvalidRequest] = {}
 
@@ -91,8 +91,8 @@ async def _listed(env: Environment, prefix: str, skipped: Container[str]) -> lis
             return [info for info in found if info.name not in skipped]
 
 
-async def _require_level(env: Environment, what: str) -> None:
-    """An older coordinator would ignore the option, and delete the channel all the same."""
+async def require_level(env: Environment, what: str) -> None:
+    """An older coordinator would ignore the option, and succeed all the same."""
     found = await ask_coordinator(env, Locate(names=()), "ask for the feature level")
     if found.feature_level < GUARDED_DELETIONS:
         raise InvalidRequest(needs_level(what, GUARDED_DELETIONS))

@@ -3,6 +3,7 @@
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.channels import topic_policy
+from woodpecker.streaming.core.channels.expiry import EXPIRE_AFTER, MOST_S
 from woodpecker.streaming.core.channels.modes import CHOICES, MODE, MODES
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX, PREFIX, Attributes
@@ -67,6 +68,15 @@ def protection_in(protected: object) -> Attributes:
     if protected is not None and not isinstance(protected, bool):
         raise InvalidRequest(f"protected={protected!r}: give True or False")
     return () if protected is None else as_attributes({PROTECTED: str(protected).lower()})
+
+
+def expiry_in(after_s: object) -> Attributes:
+    """Return the attribute for the option ``expire_after_s``. Raises: InvalidRequest."""
+    if after_s is not None and not (type(after_s) is int and 0 <= after_s <= MOST_S):
+        raise InvalidRequest(
+            f"expire_after_s={after_s!r}: give a whole number of seconds up to {MOST_S}, or 0 for never"
+        )
+    return () if after_s is None else as_attributes({EXPIRE_AFTER: str(after_s)})
 
 
 def mode_in(mode: object) -> Attributes:

@@ -41,6 +41,7 @@ from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE, Partiti
 from woodpecker.streaming.coordinator.policies import as_settings, check_lags, send_policy
 from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
 from woodpecker.streaming.core.channels import default_retention, reconciling, topic_attributes
+from woodpecker.streaming.core.channels.expiry import check_partitions
 from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_cover, scoped
 from woodpecker.streaming.core.channels.modes import check_same_mode
 from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
@@ -49,6 +50,7 @@ from woodpecker.streaming.core.features import FINISHES, needs_level
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
 from woodpecker.streaming.core.refusals import CONDITIONAL, FINISHED, ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.write.deleting import check_unmarked
 from woodpecker.streaming.metadata.features import KnownLevel, find_level
 from woodpecker.streaming.requests import (
     AlignTicks,
@@ -103,6 +105,10 @@ class Changes:
         self._level = KnownLevel(context.records)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._unsettled: set[str] = set()  # those whose running change may have marked the record
+
+    def turn(self, name: str) -> asyncio.Lock:
+        """Return the lock that keeps the changes of a channel apart."""
+        return self._turns.setdefault(name, asyncio.Lock())
 
     async def apply(self, request: ChangeChannel) -> VchannelRecord:
         """Change the channel, and repair a retention age that it must not have [C37].
@@ -316,6 +322,7 @@ class Changes:
             raise is_partition(record)
         if request.vcid not in (0, record.vcid):
             raise other_channel(record, request.vcid)
+        check_unmarked(record)
         return record
 
     async def _apply(self, request: ChangeChannel) -> VchannelRecord:
@@ -328,6 +335,8 @@ class Changes:
         check_lags(request, record.attributes, attributes)
         check_same_source(record.attributes, attributes)
         check_same_mode(record.attributes, attributes)
+        most = max(record.partitions, record.growing_to, request.partitions or 0)
+        check_partitions(record.name, attributes, most)
         count = await self._grow(record, request)
         names = (*dict(request.attributes), *request.without)
         must_check = (
@@ -539,6 +548,7 @@ def _still(record: VchannelRecord, found: VchannelRecord | None, version: int) -
         raise no_channel(record.name)
     if found.policy_version != version:
         raise _overtaken(record.name)
+    check_unmarked(found)
     return found
 
 

@@ -22,6 +22,7 @@ from woodpecker.streaming.coordinator.changing import (
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
 from woodpecker.streaming.coordinator.deleting import Deletions
+from woodpecker.streaming.coordinator.expiring import Expiries
 from woodpecker.streaming.coordinator.finishing import FinishGate
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.modes import Modes
@@ -30,6 +31,7 @@ from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE, Partiti
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.placing import Placing
 from woodpecker.streaming.coordinator.policies import (
+    check_expiry,
     checked,
     first_attributes,
     send_policy,
@@ -51,6 +53,7 @@ from woodpecker.streaming.core.mirror.source import begins_mirrored
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.slots import Holders
+from woodpecker.streaming.core.write.deleting import is_pending
 from woodpecker.streaming.metadata.catalog_copy import as_channel
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.notes import ServiceNotes
@@ -154,6 +157,12 @@ class ChannelManager:
         )
         self._topic_notes = TopicNotes(context, self.catalog)
         self._jobs = Jobs(context.runtime, at_once=FINISH_AT_ONCE)
+        self._add_operations(context, owners, maker)
+
+    def _add_operations(
+        self, context: CoordinatorContext, owners: Owners, maker: Pchannels
+    ) -> None:
+        """Create the parts that delete, restore and change channels, which call each other."""
         self.deletions = Deletions(
             context,
             owners,
@@ -161,6 +170,7 @@ class ChannelManager:
             begin=self._unfinished.setdefault,
             finish=self._finish,
             append=self._append,
+            turn=lambda name: self._changes.turn(name),  # noqa: PLW0108  it is created later
         )
         self._partitions = Partitions(
             self.catalog,
@@ -173,8 +183,9 @@ class ChannelManager:
         self._restores = Restores(context.records, self.catalog, maker, self._placing, self._finish)
         self.defaults = Defaults(context.records, self.catalog, self._repair)
         self._changes = Changes(
-            context, owners, self._partitions, self.catalog, self.defaults, announce
+            context, owners, self._partitions, self.catalog, self.defaults, self._announce
         )
+        self.expiries = Expiries(context, owners, self.catalog, self.deletions.expire)
 
     @property
     def counts(self) -> Mapping[str, int]:
@@ -186,6 +197,8 @@ class ChannelManager:
         for record in self.catalog.channels.values():
             self._placing.counts[before.of(record.pchannel, record.vcid)] -= 1
             self._placing.counts[self._placing.holder(record)] += 1
+            if before.of(record.pchannel, record.vcid) != self._placing.holder(record):
+                self.expiries.note(record)
 
     def _described(self, record: VchannelRecord) -> Channel:
         """Name the channel's holder, so that clients that know nothing of splits go straight there."""
@@ -246,6 +259,7 @@ class ChannelManager:
         """
         _check_retention(request)
         request = asked = checked(request)
+        await check_expiry(self._level, request.name, request.attributes, request.partitions)
         attributes, age_s = repaired(
             with_mark(without_mark(first_attributes(request))), request.retention_age_s
         )
@@ -433,7 +447,9 @@ class ChannelManager:
 
         Raises: Refused: NOT_FOUND, INVALID, EXISTS, or UNKNOWN if part of it was done. Unavailable.
         """
-        changed = await self._changes.apply(checked(request))
+        request = checked(request)
+        await check_expiry(self._level, request.name, request.attributes, 1)
+        changed = await self._changes.apply(request)
         if PREFIX + PROTECTED in (*dict(request.attributes), *request.without):
             await self._note_protection(changed)
         return await self._noted(changed)
@@ -506,6 +522,8 @@ class ChannelManager:
             raise unfinished(name, error) from error
 
     async def _finish_once(self, name: str, seen: Seen[VchannelRecord]) -> VchannelRecord | None:
+        if is_pending(seen.record):
+            seen = await self.deletions.conditional.settle(name)
         record = seen.record
         is_restoring = (
             record is not None and record.state is Life.CREATING and is_from_backup(record)
@@ -529,7 +547,8 @@ class ChannelManager:
             await together(lambda step: step, steps)
             seen = await self._advance(name, seen, Life.DELETED)
             self._placing.counts[self._placing.holder(record)] -= 1
-        self._unfinished.pop(name, None)
+        if not is_pending(self.catalog.channels.get(name)):
+            self._unfinished.pop(name, None)
         return seen.record
 
     async def _create_in_logs(self, name: str, seen: Seen[VchannelRecord]) -> None:
@@ -631,7 +650,7 @@ class ChannelManager:
         channels = self.catalog.channels
         self._placing.counts = Counter(map(self._placing.holder, channels.values()))
         for record in channels.values():
-            if record.state is not Life.ACTIVE:
+            if record.state is not Life.ACTIVE or record.pending_deletion:
                 self._unfinished[record.name] = None
             if is_protected(record.attributes):
                 self._unnoted.add(record.name)
@@ -646,7 +665,7 @@ class ChannelManager:
 
     def _adopt(self, record: VchannelRecord) -> None:
         """Follow up on a write that has arrived late, or whose reply was lost."""
-        if record.state is not Life.ACTIVE:
+        if record.state is not Life.ACTIVE or record.pending_deletion:
             self._unfinished[record.name] = None
         elif not record.topic:
             self._changes.to_repair[record.name] = None

@@ -1,5 +1,6 @@
 """Decides and carries out the deletion of channels."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
@@ -7,13 +8,15 @@ from functools import partial
 from woodpecker.base.runtime.waves import together
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.changing import is_partition, no_channel, other_channel
+from woodpecker.streaming.coordinator.conditional import ConditionalDeletions
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.channels.catalog import placeholder
 from woodpecker.streaming.core.channels.protection import check_deletable
 from woodpecker.streaming.core.channels.tombstones import is_repeated_deletion
 from woodpecker.streaming.core.records import Life, VchannelRecord
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.core.write.deleting import is_pending
 from woodpecker.streaming.metadata.store import Seen
 from woodpecker.streaming.requests import DeleteChannel, DeleteCursor, Done, ListCursors, Request
 
@@ -25,6 +28,7 @@ class Deletions:
         begin: notes that the channel of this name may be left between two steps.
         finish: carries out the remaining steps of a channel's creation or deletion.
         append: appends a record of this kind to a channel's log.
+        turn: returns the lock under which a channel is changed.
     """
 
     def __init__(
@@ -36,6 +40,7 @@ class Deletions:
         begin: Callable[[str], None],
         finish: Callable[[str, Seen[VchannelRecord]], Awaitable[object]],
         append: Callable[[VchannelRecord, str], Awaitable[None]],
+        turn: Callable[[str], asyncio.Lock],
     ) -> None:
         self._stamps = context.stamps
         self._owners = owners
@@ -43,6 +48,7 @@ class Deletions:
         self._begin = begin
         self._finish = finish
         self._append = append
+        self.conditional = ConditionalDeletions(context, owners, catalog, turn=turn, begin=begin)
 
     async def delete(self, request: DeleteChannel) -> Done:
         """Delete the channel. Deleting it again succeeds.
@@ -53,7 +59,7 @@ class Deletions:
             Unavailable: nothing was done.
         """
         seen = await self._catalog.load(request.name)
-        if seen.record is not None and seen.record.state is Life.CREATING:
+        if seen.record and (seen.record.state is Life.CREATING or is_pending(seen.record)):
             await self._finish(request.name, seen)
             seen = await self._catalog.load(request.name)
         if seen.record is None or seen.record == placeholder(request.name):
@@ -67,10 +73,20 @@ class Deletions:
         if request.vcid not in (0, seen.record.vcid):
             raise other_channel(seen.record, request.vcid)
         await self._stamps.check(needs_bucket=False, may_delete=True)
-        if request.unchanged_since is not None:
-            raise _not_offered("unchanged_since")
+        if (since := request.unchanged_since) is not None:
+            decided = self.conditional.decide(
+                seen.record, request.request, since=since, origin=request.origin
+            )
+            await self._finish(request.name, await decided)
+            return Done()
         await self._delete(seen.record, request.request, seen)
         return Done()
+
+    async def expire(self, record: VchannelRecord, idle_s: int) -> None:
+        """Delete a channel if it has been idle for this long. Raises: as ``delete``."""
+        # An old record could lack a protection, or bring back a shorter expiry [C456].
+        await self._stamps.check(needs_bucket=False, may_delete=True)
+        await self._finish(record.name, await self.conditional.decide(record, "", idle_s=idle_s))
 
     async def _delete(
         self, record: VchannelRecord, deletion: str, seen: Seen[VchannelRecord] | None
@@ -116,8 +132,3 @@ class Deletions:
 def _same[Reply](request: Request[Reply], _term: int) -> Request[Reply]:
     """Return ``request`` unchanged, for requests that do not depend on the term."""
     return request
-
-
-def _not_offered(option: str) -> Refused:
-    text = f"this version cannot delete a channel with {option}: leave it out"
-    return Refused(Refusal(kind=ErrorCode.INVALID, message=text))

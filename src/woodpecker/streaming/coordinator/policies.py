@@ -8,6 +8,7 @@ from woodpecker.streaming.codec.policy import encode_policy
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE
 from woodpecker.streaming.core.archive.records import Policy
+from woodpecker.streaming.core.channels import expiry
 from woodpecker.streaming.core.channels.protection import PROTECTED, activated
 from woodpecker.streaming.core.channels.topic_attributes import PREFIX, Attributes
 from woodpecker.streaming.core.channels.topic_policy import (
@@ -18,18 +19,29 @@ from woodpecker.streaming.core.channels.topic_policy import (
     marked,
     settings_for,
 )
+from woodpecker.streaming.core.features import EXPIRY, needs_level
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, CreateChannel
 
 
 def checked[Request: (CreateChannel, ChangeChannel)](request: Request) -> Request:
-    """Validate a request, and mark its protection as active. Raises: Refused: INVALID."""
+    """Validate a request, and mark its protection and expiry as active. Raises: Refused: INVALID."""
     if request.retention_bytes is not None and request.retention_bytes < 0:
         raise _invalid(f"retention_bytes is {request.retention_bytes}: give a size, or 0 for none")
+    request = replace(request, attributes=expiry.activated(request.attributes))
     if PREFIX + PROTECTED in dict(request.attributes):
         return replace(request, attributes=activated(request.attributes))
     return request
+
+
+async def check_expiry(level: KnownLevel, name: str, given: Attributes, partitions: int) -> None:
+    """Refuse an expiry that the channel or the cluster cannot have. Raises: Refused: INVALID."""
+    if expiry.expire_after_s(given):
+        expiry.check_partitions(name, given, partitions)
+        if await level.read() < EXPIRY:
+            raise _invalid(needs_level("expire_after_s", EXPIRY))
 
 
 def first_attributes(request: CreateChannel) -> Attributes:

@@ -237,6 +237,7 @@ class CoordinatorTerm:
             "map": self.publisher.run,
             "assignment": self.assigner.run,
             "channels": self.channels.run,
+            "expiry": self.channels.expiries.run,
             "broadcasts": self.broadcasts.run,
             "replicas": self.replicas.run,
             "adoption": partial(self.replicas.adopting.run, self.membership.all_statuses),

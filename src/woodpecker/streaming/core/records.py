@@ -150,6 +150,8 @@ class VchannelRecord:
     policy_version: int = 0  # raised before a policy or an age is sent to the partitions
     # The partitions may have another policy or age than this record, until both are sent again.
     is_policy_unsettled: bool = False
+    # The id of a conditional deletion, of which only the leader knows the outcome [C1812].
+    pending_deletion: str = ""
     # How many partitions are known to have the channel's subscriptions. Earlier versions left it 0.
     covered: int = 0
     # The subscriptions that were made for partition 0 alone while there was no other [C150].

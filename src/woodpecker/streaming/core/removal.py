@@ -38,6 +38,7 @@ class Removal(StrEnum):
     """Why messages can go."""
 
     RETENTION = "retention"
+    EXPIRY = "the expiry of an idle channel"
     MIRROR = "a mirror's source"
     DELETE_RECORDS = "DeleteRecords"
     TRIM = "a trim"
@@ -66,6 +67,7 @@ _PASSES, _STOPS, _REFUSED, _ASKS = Effect
 EFFECTS: Mapping[Removal, Mapping[HolderKind, Effect]] = {
     #                            subscr.   queue     backup    replica   group    share group
     Removal.RETENTION:      _row(_STOPS,   _STOPS,   _STOPS,   _STOPS,   _PASSES, _PASSES),
+    Removal.EXPIRY:         _row(_STOPS,   _STOPS,   _STOPS,   _STOPS,   _PASSES, _PASSES),
     Removal.MIRROR:         _row(_STOPS,   _STOPS,   _STOPS,   _STOPS,   _PASSES, _PASSES),
     Removal.DELETE_RECORDS: _row(_REFUSED, _REFUSED, _REFUSED, _REFUSED, _PASSES, _PASSES),
     Removal.TRIM:           _row(_STOPS,   _STOPS,   _STOPS,   _STOPS,   _STOPS,  _STOPS),

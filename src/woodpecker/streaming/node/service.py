@@ -91,6 +91,7 @@ from woodpecker.streaming.node.unary_requests import (
     pause_log,
     roll,
 )
+from woodpecker.streaming.node.write.deleting import delete_partition, measure_idleness
 from woodpecker.streaming.node.write.finishing import finish_partition
 from woodpecker.streaming.node.write.frame_memory import FrameReservation
 from woodpecker.streaming.node.write.key_checks import guard_partition
@@ -101,6 +102,7 @@ from woodpecker.streaming.reachability import LinkProbe
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, RestoreShareGroup
 from woodpecker.streaming.requests.base import members_only
+from woodpecker.streaming.requests.deleting import DeletePartition, MeasureIdleness
 from woodpecker.streaming.requests.erasure import ScrubLog
 from woodpecker.streaming.requests.finishing import FinishPartition
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds, ListSlowestGroups
@@ -132,6 +134,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     ListHolds: list_holds,
     SetHold: set_hold,
     ConfigureShareGroup: configure_share_group,
+    DeletePartition: delete_partition,
     FinishPartition: finish_partition,
     GetErasure: report_erasure,
     GuardPartition: guard_partition,
@@ -141,6 +144,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     ListSlowestGroups: list_slowest_groups,
     LocateLast: locate_last,
     MeasureBacklog: measure_backlog,
+    MeasureIdleness: measure_idleness,
     PauseLog: pause_log,
     RestoreGroup: restore_group,
     RestoreShareGroup: restore_share_group,

@@ -1,5 +1,8 @@
 """Decides whether a creation with ``exist_ok`` may return the channel that is already there."""
 
+import math
+
+from woodpecker.streaming.core.channels import expiry
 from woodpecker.streaming.core.channels.keeping import Settings, altered, stricter
 from woodpecker.streaming.core.channels.protection import PROTECTED, activated, is_protected
 from woodpecker.streaming.core.channels.topic_attributes import POLICY, PREFIX, RETENTION
@@ -37,12 +40,16 @@ def check_existing(request: CreateChannel, found: Settings) -> None:
         retention_age_s=request.retention_age_s,
     )
     asked = altered(((), None), options, request.attributes, request.activate)
-    has_limit = bool(stricter(asked, ((), None)))
+    asked_s = expiry.expire_after_s(expiry.activated(request.attributes))
+    has_limit = bool(asked_s or stricter(asked, ((), None)))
     lacks = [
         _WORDS[setting]
         for setting in (stricter(found, asked) if has_limit else ())
         if setting not in (MIN_LAG, DELETE_RETENTION) or setting in request.activate
     ]
+    found_s = expiry.expire_after_s(found[0])
+    if has_limit and found_s and found_s < (asked_s or math.inf):
+        lacks.append("an earlier expiry")
     names_protection = PREFIX + PROTECTED in dict(request.attributes)
     if names_protection and is_protected(activated(request.attributes)) > is_protected(found[0]):
         lacks.append("no protection")

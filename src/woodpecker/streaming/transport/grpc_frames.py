@@ -49,6 +49,7 @@ from woodpecker.streaming.requests import adoption as adoption_requests
 from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import broadcasts as broadcast_requests
 from woodpecker.streaming.requests import cluster as cluster_requests
+from woodpecker.streaming.requests import deleting as deleting_requests
 from woodpecker.streaming.requests import finishing as finishing_requests
 from woodpecker.streaming.requests import groups as group_requests
 from woodpecker.streaming.requests import holds as hold_requests
@@ -128,6 +129,7 @@ def _named() -> dict[str, type[Any]]:
             retention_requests,
             replica_requests,
             adoption_requests,
+            deleting_requests,
             finishing_requests,
             mode_requests,
             work_frames,

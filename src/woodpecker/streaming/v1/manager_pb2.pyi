@@ -684,6 +684,50 @@ class GuardPartitionRequest(_message.Message):
     partitions: int
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., step: _Optional[_Union[GuardStep, str]] = ..., topic: _Optional[str] = ..., number: _Optional[int] = ..., partitions: _Optional[int] = ...) -> None: ...
 
+class DeletePartitionRequest(_message.Message):
+    __slots__ = ("pchannel", "term", "vcid", "epoch", "number", "unchanged_since", "origin", "idle_s")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    UNCHANGED_SINCE_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    IDLE_S_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    term: int
+    vcid: int
+    epoch: int
+    number: int
+    unchanged_since: _values_pb2.Position
+    origin: _values_pb2.PartitionId
+    idle_s: int
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., vcid: _Optional[int] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., unchanged_since: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., origin: _Optional[_Union[_values_pb2.PartitionId, _Mapping]] = ..., idle_s: _Optional[int] = ...) -> None: ...
+
+class PartitionFate(_message.Message):
+    __slots__ = ("is_deleted",)
+    IS_DELETED_FIELD_NUMBER: _ClassVar[int]
+    is_deleted: bool
+    def __init__(self, is_deleted: bool = ...) -> None: ...
+
+class MeasureIdlenessRequest(_message.Message):
+    __slots__ = ("pchannel", "record_after_ms", "vcids", "idle_s")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    RECORD_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    IDLE_S_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    record_after_ms: int
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    idle_s: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, pchannel: _Optional[str] = ..., record_after_ms: _Optional[int] = ..., vcids: _Optional[_Iterable[int]] = ..., idle_s: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class Idleness(_message.Message):
+    __slots__ = ("left_ms",)
+    LEFT_MS_FIELD_NUMBER: _ClassVar[int]
+    left_ms: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, left_ms: _Optional[_Iterable[int]] = ...) -> None: ...
+
 class FinishPartitionRequest(_message.Message):
     __slots__ = ("pchannel", "vcid", "unchanged_since", "origin")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]

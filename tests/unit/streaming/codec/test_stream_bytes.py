@@ -9,6 +9,7 @@ from tests.compatibility.golden import (
     group_samples,
     growth_samples,
     hold_samples,
+    idleness_samples,
     mirror_samples,
     owner_samples,
     queue_samples,
@@ -127,6 +128,7 @@ COLUMNS = [
     *owner_samples.COLUMNS,
     *condition_samples.GUARD_COLUMNS,
     *condition_samples.FINISH_COLUMNS,
+    *idleness_samples.COLUMNS,
 ]
 
 

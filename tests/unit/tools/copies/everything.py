@@ -50,6 +50,7 @@ async def fill(service):
     assert not (await wire.create("a", SETTINGS)).error_code
     await native.create_channel("b", protected=True, attributes={"team": "shop"})
     await native.create_channel("own", own_log=True, mode="object")
+    await native.create_channel("chat", expire_after_s=30 * 86_400)
     await _database(native)
     await send(finished := await native.create_channel("finished"), "last")
     await finished.finish()

@@ -13,6 +13,7 @@ from woodpecker.kafka.topics.topic_settings import (
     caveats,
 )
 from woodpecker.kafka.wire.topics_api import SettingResponse
+from woodpecker.streaming.core.channels.expiry import EXPIRE_AFTER
 from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import (
@@ -102,5 +103,9 @@ def without_mode(settings: CopiedSettings) -> CopiedSettings:
 def changes(stored: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str | None]:
     """Return the settings that must change in an existing topic. None removes one."""
     # The copy keeps its layout, mode and protection, whatever the source has now.
-    names = [name for name in {**stored, **wanted} if name not in (OWN_LOG, MODE, PROTECTED)]
+    names = [
+        name
+        for name in {**stored, **wanted}
+        if name not in (OWN_LOG, MODE, PROTECTED, EXPIRE_AFTER)
+    ]
     return {name: wanted.get(name) for name in names if stored.get(name) != wanted.get(name)}
