@@ -7,8 +7,9 @@ flight until it gets a response.
   sent again, oldest first, before any new one.
 - [C2] A batch that was unanswered when its stream ended *was cut*. Its outcome stays unknown even
   if a later attempt is refused, because a repeat may be refused for its epoch although the first
-  attempt was written. Only its session's response to a repeat settles it. The one exception is
-  ``ABORTED``: it rests on a record in the log, so no attempt of the batch is ever visible.
+  attempt was written. Only its session's response to a repeat settles it. The exceptions are
+  ``ABORTED`` and a finished channel: they rest on a record in the log, so no attempt of the batch
+  is ever visible.
 - [C3] Dropping a batch leaves a hole in the sequence numbers, and the node refuses all later
   batches with GAP. They are renumbered once each has its response, and only if none of them was
   cut, because a copy that a leader still buffers under the old number would be written twice.
@@ -40,7 +41,7 @@ from woodpecker.streaming.client.connection.failures import ROUTING, WAITING
 from woodpecker.streaming.client.messages import Item, to_columns
 from woodpecker.streaming.client.write.conditions import Call, columns_of
 from woodpecker.streaming.client.write.merging import MergeLimits, traits_of
-from woodpecker.streaming.core.refusals import CONDITIONAL, GROWN, ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import CONDITIONAL, FINISHED, GROWN, ErrorCode, Refusal
 from woodpecker.streaming.core.values import PartitionId
 from woodpecker.streaming.frames import Batch, ConditionalBatch
 
@@ -413,6 +414,8 @@ class InFlightWindow:
             return draft, self._on_outdated(draft, refusal.actual)
         if refusal.kind is ErrorCode.EXPIRED:
             self.on_expired()
+        elif refusal.reason == FINISHED:
+            self._on_finished(sequence)
         verdict = judge(draft, refusal, may_renew=is_anonymous and not self.has_cut)
         if refusal.kind is ErrorCode.UNKNOWN:
             draft.was_cut = True
@@ -426,6 +429,12 @@ class InFlightWindow:
         elif verdict is BatchVerdict.RENEW:
             self.is_forgotten = True
         return draft, verdict
+
+    def _on_finished(self, sequence: int) -> None:
+        """End the doubt about this batch and later ones: the leader lacks them for good [C1800]."""
+        for draft in self.flying:
+            if draft.sequence >= sequence:
+                draft.was_cut = False
 
     def _on_outdated(self, draft: Draft, count: int) -> BatchVerdict:
         """Abandon the session once every earlier batch has its response [C962]."""
