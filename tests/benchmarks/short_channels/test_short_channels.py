@@ -19,5 +19,5 @@ def test_channels_that_have_ended_leave_no_metadata():
     (before, after), _ = run_model(work)
     assert (after["records"], after["notes"]) == (before["records"], before["notes"])
     assert after["snapshot"] < before["snapshot"] + 1_000
-    # A log remembers the vcids of a bounded number of deleted channels.
-    assert after["checkpoints"] < before["checkpoints"] + 5_000
+    # A log remembers a bounded number of producers for a day, and each channel had its own.
+    assert after["checkpoints"] < before["checkpoints"] + 200 * 90

@@ -11,7 +11,7 @@ import typer
 from woodpecker.base.host.local_paths import read_small
 from woodpecker.base.text import decode_text, lines_of_text, one_line
 from woodpecker.cli.channel import policy
-from woodpecker.cli.channel.deleting import delete_under
+from woodpecker.cli.channel.deleting import Prefix, delete_under
 from woodpecker.cli.channel.sizes import print_sizes
 from woodpecker.cli.common import confirming
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
@@ -609,10 +609,7 @@ def delete(
             metavar="[NAME]", help="The name of the channel.", autocompletion=channel_names
         ),
     ] = None,
-    prefix: Annotated[
-        str | None,
-        typer.Option(metavar="TEXT", help="Delete all channels whose names start with this."),
-    ] = None,
+    prefix: Prefix = None,
     yes: Yes = False,
     missing_ok: Annotated[
         bool, typer.Option("--missing-ok", help="Succeed if the channel does not exist.")

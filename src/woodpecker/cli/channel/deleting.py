@@ -1,5 +1,9 @@
 """``woodpecker channel delete --prefix``."""
 
+from typing import Annotated
+
+import typer
+
 from woodpecker.base.text import counted, first_few
 from woodpecker.cli.common.confirming import confirm
 from woodpecker.cli.common.session import Session
@@ -7,6 +11,10 @@ from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_streaming
 from woodpecker.errors import NotFound
 
 SHOWN = 10
+Prefix = Annotated[
+    str | None,
+    typer.Option(metavar="TEXT", help="Delete all channels whose names start with this."),
+]
 
 
 def delete_under(

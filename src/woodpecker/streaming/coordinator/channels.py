@@ -133,19 +133,11 @@ class ChannelManager:
         self._unnoted: set[str] = set()  # topics whose protection may lack its note
         self._owners = owners
         self._level = KnownLevel(context.records)
-        limit = context.settings.vchannels_per_pchannel
         self.modes = Modes(context)
         self.catalog = ChannelCatalog(context, self._adopt)
         self._known_level = level
         self._placing = Placing(
-            context.runtime,
-            pchannels,
-            limit,
-            maker,
-            zone_of,
-            bytes_s,
-            self.modes,
-            lambda: self.catalog.snapshot.head.floors,
+            context, pchannels, maker, zone_of, bytes_s, self.modes, self.catalog
         )
         self._vcids = _Vcids(context.records)
         self._unfinished: dict[str, None] = {}

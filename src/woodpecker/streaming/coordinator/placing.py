@@ -6,8 +6,9 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
-from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.text import counted
+from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.modes import Modes
 from woodpecker.streaming.coordinator.owners import NOBODY, PATIENCE_MS
 from woodpecker.streaming.coordinator.pchannels import Pchannels
@@ -15,7 +16,7 @@ from woodpecker.streaming.core.channels.leader_epochs import epochs_after, epoch
 from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.cluster.balance import alternate_zones
 from woodpecker.streaming.core.cluster.placement import deal, logs_in_use
-from woodpecker.streaming.core.records import Floors, PchannelRecord, VchannelRecord
+from woodpecker.streaming.core.records import PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 PLACE_AGAIN_MS = 100.0
@@ -29,12 +30,11 @@ class Placing:
 
     Args:
         pchannels: returns the current pchannels by name.
-        limit: the most channels that one pchannel may have.
         maker: creates more pchannels.
         zone_of: returns the zone in which a pchannel is served, or "".
         bytes_s: returns the recent traffic of a pchannel.
         modes: is asked before a mode gets more shared pchannels.
-        floors: returns what remains of the removed tombstones.
+        catalog: has what remains of the removed tombstones.
 
     Attributes:
         counts: the number of channels in each pchannel.
@@ -42,27 +42,28 @@ class Placing:
 
     def __init__(
         self,
-        runtime: Runtime,
+        context: CoordinatorContext,
         pchannels: Callable[[], Mapping[str, PchannelRecord]],
-        limit: int,
         maker: Pchannels,
         zone_of: Callable[[PchannelRecord], str],
         bytes_s: Callable[[PchannelRecord], float],
         modes: Modes,
-        floors: Callable[[], Floors],
+        catalog: ChannelCatalog,
     ) -> None:
         self.counts: Counter[str] = Counter()
-        self._runtime = runtime
+        self._runtime = context.runtime
         self._pchannels = pchannels
-        self._limit = limit
+        self._limit = context.settings.vchannels_per_pchannel
         self._maker = maker
         self._zone_of = zone_of
         self._bytes_s = bytes_s
         self._modes = modes
-        self._floors = floors
+        self._snapshot = catalog.snapshot
         self._taken: set[str] = set()  # for channels that are being made
         self._turn = asyncio.Lock()
-        self._newest_ms = runtime.monotonic_ms()  # when the term began or shared logs were added
+        self._newest_ms = (
+            self._runtime.monotonic_ms()
+        )  # when the term began or shared logs were added
 
     async def take(self, wanted: str, mode: str, *, is_own: bool) -> str:
         """Choose the pchannel of a new channel, and count the channel there at once.
@@ -230,7 +231,7 @@ class Placing:
         """Return the highest leader epoch that a name with this tombstone may have had, or 0."""
         pchannels = self._pchannels()
         if before is None or before.pchannel not in pchannels:
-            return self._floors().epoch
+            return self._snapshot.head.floors.epoch
         return epochs_of(before).of(pchannels[self.holder(before)].term)
 
 
