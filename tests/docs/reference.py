@@ -72,7 +72,7 @@ CHAPTERS = {
         "log.replicas.snapshot_checks.SnapshotInfo", "log.replicas.snapshot_checks.SnapshotId",
         "streaming.SubscriptionState", "streaming.Lag", "streaming.ChannelTrim",
         "streaming.Appended", "streaming.ReplicaDescription", "streaming.ReplicaNode",
-        "streaming.ReplicaSnapshot",
+        "streaming.ReplicaSnapshot", "streaming.ChannelDescription",
     ),
     "The test broker": ("testing.kafka.KafkaBroker", "testing.kafka.KafkaRecord"),
     "Errors": ("WoodpeckerError", *(error.__name__ for error in errors.ALL_ERRORS)),

@@ -237,6 +237,7 @@ class StreamingClient(Shown, Handle):
         return [Channel(made, self._portal) for made in self._portal.call(work)]
 
     list_channels = mirror(client_module.StreamingClient.list_channels)
+    describe_channels = mirror(client_module.StreamingClient.describe_channels)
     replicas = mirror(client_module.StreamingClient.replicas)
     delete_channel = mirror(client_module.StreamingClient.delete_channel)
     delete_channels = mirror(client_module.StreamingClient.delete_channels)

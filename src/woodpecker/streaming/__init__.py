@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from woodpecker.app.streaming import connect
     from woodpecker.streaming.client.channel import Channel
     from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.streaming.client.describing import ChannelDescription
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
     from woodpecker.streaming.client.policy import Compaction
     from woodpecker.streaming.client.queues.redrive import Redrive
@@ -40,6 +41,7 @@ __all__ = [
     "Boundary",
     "BroadcastOrigin",
     "Channel",
+    "ChannelDescription",
     "ChannelReplica",
     "ChannelTrim",
     "Compaction",
@@ -73,6 +75,7 @@ _HOMES = {
     "Boundary": "woodpecker.streaming.core.values",
     "BroadcastOrigin": "woodpecker.streaming.core.broadcast_origin",
     "Channel": "woodpecker.streaming.client.channel",
+    "ChannelDescription": "woodpecker.streaming.client.describing",
     "ChannelReplica": "woodpecker.streaming.client.replicas.replica",
     "ChannelTrim": "woodpecker.streaming.client.trimming",
     "Compaction": "woodpecker.streaming.client.policy",

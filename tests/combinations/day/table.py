@@ -40,6 +40,7 @@ from tests.combinations.day.finishing import Finishing
 from tests.combinations.day.idle_channels import Conditional
 from tests.combinations.day.memory import SmallBudget
 from tests.combinations.day.merged_calls import MergedCalls
+from tests.combinations.day.newest import Newest
 from tests.combinations.day.replicas import Replicated
 from tests.combinations.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
 from tests.combinations.day.splits import Rebalanced
@@ -80,6 +81,7 @@ CHOICES = {
     "state": {"no_replicas": Feature, "replicas": Replicated},
     "calls": {"few": Feature, "merged": MergedCalls, "finish": Finishing, "delayed": DelayedJobs},
     "deletion": {"unhurried": Feature, "erased": Erased, "conditional": Conditional},
+    "newest": {"unasked": Feature, "asked": Newest},
 }
 
 # Pairs that cannot exist.
@@ -127,7 +129,8 @@ STAND_INS = {
 
 # It is given, so that a new value cannot leave CI with an easier case.
 IN_CI = (
-    "asyncio-compacted_partitions-secret-three-quorum-place-split-ample-full-replicas-merged-erased"
+    "asyncio-compacted_partitions-secret-three-quorum-place-split-ample-full-replicas-merged-"
+    "erased-asked"
 )
 CASES = covering_set(CHOICES, IMPOSSIBLE, [dict(zip(CHOICES, IN_CI.split("-"), strict=True))])
 

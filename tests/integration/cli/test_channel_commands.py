@@ -319,3 +319,23 @@ def test_no_change_makes_messages_expire_unasked(cli, channel) -> None:
     cli.ok("cluster", "retention", "--age-s", "0")
     altered = cli.json("channel", "alter", channel, "--retention-age-s", "1s", "--yes")
     assert altered["retention_age_s"] == 1
+
+
+def test_the_newest_messages_and_the_channels_that_were_written_last(
+    cli, channel, tmp_path
+) -> None:
+    assert cli.ok("consume", channel, "--last", "3") == b"7\n8\n9\n"
+    assert cli.ok("consume", channel, "--last", "3", "--key", "missing") == b""
+    for option in (["--follow"], ["--from", "latest"], ["--limit", "1"], ["--format", "arrow"]):
+        assert "--last does not work with" in cli("consume", channel, "--last", "3", *option).stderr
+    cli.ok("channel", "create", f"{channel}.a", f"{channel}.b")
+    cli.ok("produce", f"{channel}.b", str(tmp_path / "messages"))
+    listing = "channel", "list", "--prefix", channel
+    newest, older, empty = cli.json(*listing, "--order", "last-message")
+    assert (newest["name"], older["name"], empty["last_message_ms"]) == (f"{channel}.b", channel, 0)
+    assert cli.json(*listing) == [older, empty, newest]
+    assert cli.json(*listing, "--order", "last-message", "--limit", "1") == [newest]
+    assert re.search(
+        rb"last message\n\S+\n.* \d{4}-\S+Z\n.* never\n$", cli.ok(*listing, "--limit", "2")
+    )
+    assert re.search(rb"last.message:? +\d{4}-\S+Z", cli.ok("channel", "describe", channel))

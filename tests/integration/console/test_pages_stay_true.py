@@ -374,3 +374,28 @@ def test_a_member_that_is_away_gets_one_banner(page, service):
     expect(page.get_by_role("alert")).to_have_count(1)
     page.unroute_all()
     wait_until_gone(page, page.locator(".trouble"))
+
+
+def test_a_channel_shows_its_last_message_its_expiry_and_its_end(page, service):
+    async def create(client):
+        await client.create_channel("chat.1", expire_after_s=30 * 86_400)
+
+    async def finish(client):
+        await (await client.open_channel("chat.1")).finish()
+
+    with_client(service, create)
+    rows = log_in(page, service, "admin", "channels/chat.1")
+    facts, time = page.locator(".facts"), r"\d{4}-\d\d-\d\d \d\d:\d\d"
+    expect(facts).to_contain_text(re.compile(r"Last message\s*never"))
+    expect(facts).to_contain_text(re.compile(r"Expires\s*after 30 d without a message"))
+    expect(facts).not_to_contain_text("finished")
+    expect(button(page, "Send a message …")).to_be_visible()
+    send(service, "chat.1", (0, ["hello"]))
+    with_client(service, finish)
+    wait_until_gone(page, button(page, "Send a message …"))
+    expect(facts).to_contain_text(re.compile(rf"finished\s*Last message\s*{time}"))
+    page.reload()
+    expect(rows).to_have_text(["hello"])
+    page.goto(f"http://{service.process.http}/#/channels")
+    row = page.get_by_role("row").filter(has_text="chat.1")
+    expect(row).to_contain_text(re.compile(rf"{time}.*finished.*deleted after 30 d"))

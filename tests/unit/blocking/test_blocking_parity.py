@@ -150,6 +150,7 @@ def consume(channel):
     with channel.consume_batches("latest") as reader:
         yield [position.partition for position in reader.positions()], channel.partition_of(b"7")
     yield channel.count().messages, outcome(channel.read_point)
+    yield len(channel.last(2))
     yield sorted(channel.to_arrow(payload="text").read_all()["payload"].to_pylist())
     with channel.subscribe("mailer") as subscription:
         messages = [next(subscription) for _ in range(6)]
@@ -256,6 +257,7 @@ def scenario(client, partitions):
     yield from replicate(client, partitions)
     yield from finish(client)
     yield [made.name for made in client.create_channels(["x", "y"])]
+    yield [(one.name, one.messages) for one in client.describe_channels("x")]
     yield sorted(client.broadcast(["x", "y"], b"schema", key="k"))
     yield client.delete_channels(prefix="y")
     yield client.delete_channel("x"), client.list_channels(), client.close()

@@ -12,7 +12,7 @@ from woodpecker.base.host.local_paths import read_small
 from woodpecker.base.text import decode_text, lines_of_text, one_line
 from woodpecker.cli.channel import policy
 from woodpecker.cli.channel.deleting import Prefix, delete_under
-from woodpecker.cli.channel.sizes import print_sizes
+from woodpecker.cli.channel.listing import facts_of, last_message_text, list_channels
 from woodpecker.cli.common import confirming
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import CommandGroup
@@ -24,7 +24,6 @@ from woodpecker.cli.common.output import (
     counted,
     print_facts,
     print_json,
-    print_table,
     warn,
 )
 from woodpecker.cli.common.session import Session
@@ -39,13 +38,12 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.environment import Environment
     from woodpecker.streaming.client.policy import Compaction
     from woodpecker.streaming.client.replicas.descriptions import ReplicaDescription
-    from woodpecker.streaming.requests import Channel, CursorState
+    from woodpecker.streaming.requests import CursorState
 
 ChannelName = Annotated[
     str,
     typer.Argument(metavar="NAME", help="The name of the channel.", autocompletion=channel_names),
 ]
-PAGE = 1000
 ALTERED = (
     "name",
     "partitions",
@@ -280,53 +278,6 @@ def _print_created(session: Session, channels: list[ClientChannel], *, is_one: b
         print(f"channel {channel.name} is ready, with {counted(channel.partitions, 'partition')}")
 
 
-def list_channels(
-    ctx: typer.Context,
-    prefix: Annotated[
-        str, typer.Option(metavar="TEXT", help="List only names that start with this prefix.")
-    ] = "",
-    sizes: Annotated[
-        bool,
-        typer.Option(
-            "--sizes",
-            help="Also show messages, rate and size.",
-        ),
-    ] = False,
-) -> None:
-    """List the channels."""
-    session: Session = ctx.obj
-    found = with_admin(session, lambda admin: all_channels(admin, prefix))
-    if sizes:
-        print_sizes(session, [(info, _facts(info)) for info in found])
-    elif session.is_json:
-        print_json([_facts(info) for info in found])
-    else:
-        _print_list([_facts(info) for info in found])
-
-
-async def all_channels(admin: AdminClient, prefix: str = "") -> list[Channel]:
-    """Return the records of the channels, without their partitions."""
-    from woodpecker.streaming.requests import ListChannels
-
-    found: list[Channel] = []
-    while True:
-        after = found[-1].name if found else ""
-        page = await admin.ask(
-            ListChannels(prefix=prefix, start_after=after, limit=PAGE), "list channels"
-        )
-        found += page.channels
-        if not page.more:
-            return found
-
-
-def _print_list(channels: list[dict[str, Any]]) -> None:
-    fields = ["name", "vcid", "pchannel", "partitions", "state"]
-    if any(channel["mode"] for channel in channels):
-        fields.append("mode")
-    head = ["number" if field == "vcid" else field for field in fields]
-    print_table(head, [[channel[field] or "" for field in fields] for channel in channels])
-
-
 def bookmark(ctx: typer.Context, name: ChannelName) -> None:
     """Print a bookmark for the current end of a channel.
 
@@ -358,10 +309,10 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
 
     async def work(admin: AdminClient) -> dict[str, Any]:
         from woodpecker.kafka.topics.topic_settings import caveats_of
+        from woodpecker.streaming.client.describing import activity_in
         from woodpecker.streaming.client.locating import partitions_of
         from woodpecker.streaming.client.policy import compaction_of
         from woodpecker.streaming.client.read_points import read_points
-        from woodpecker.streaming.core.channels.expiry import expire_after_s
         from woodpecker.streaming.core.channels.protection import is_protected
         from woodpecker.streaming.core.mirror.source import source_of
         from woodpecker.streaming.requests import ListCursors
@@ -375,11 +326,9 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
         replicas = None if info.topic else await _replicas_of(admin.environment, name)
         position, source = first.position, source_of(info.attributes)
         return {
-            **_facts(info),
+            **facts_of(info, activity_in([first, *others])),
             "compaction": compaction_of(info),
             "protected": is_protected(info.attributes),
-            "finished": first.is_finished,
-            "expire_after_s": expire_after_s(info.attributes),
             "mirror": None if source is None else asdict(source),
             "not_enforced": caveats_of(info),
             "read_point": {"seq": position.seq, "tick": position.tick, "term": position.term},
@@ -432,6 +381,7 @@ def _print_description(name: str, found: dict[str, Any]) -> None:
         found["replicas"] = "\n".join(map(summary, described))
     if found["expire_after_s"] is None:
         del found["expire_after_s"]
+    found["last_message"] = last_message_text(found.pop("last_message_ms"))
     found["mode"] = found["mode"] or "that of the cluster"
     found["compaction"] = policy.compaction_text(found["compaction"])
     if source := found.pop("mirror"):
@@ -582,13 +532,6 @@ def _confirm_change(
         return []
 
     confirm_losses(with_streaming(session, work, timeout_s=ASK_TIMEOUT_S))
-
-
-def _facts(info: Channel) -> dict[str, Any]:
-    from woodpecker.streaming.core.channels.modes import mode_of
-
-    mode = mode_of(info.attributes) or None
-    return {**asdict(info), "attributes": dict(info.attributes), "mode": mode}
 
 
 def _cursor(state: CursorState) -> dict[str, Any]:

@@ -64,8 +64,8 @@ def retention(
 
 
 def _confirm(session: Session, age_s: int | None, names: list[str]) -> None:
-    from woodpecker.cli.channel.channels import all_channels
     from woodpecker.cli.channel.expiring import confirm_losses, losses
+    from woodpecker.cli.channel.listing import all_channels
     from woodpecker.streaming.core.channels.default_retention import (
         FOREVER,
         following,

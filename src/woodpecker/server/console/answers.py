@@ -205,6 +205,9 @@ class Channel(Answer):
     With ``settings_withheld``, the user may not see the settings, which then appear as unset.
     ``mode`` is the one that it was created with, or null if it follows the cluster's.
     ``partition_of`` names the channel of a partition such as ``orders:1``, if the user may read all of it.
+    ``expire_after_s`` is how long it may be idle before it is deleted. ``last_message_at_ms`` is 0 if it
+    never got a message. That and ``is_finished`` are null if a leader did not respond in time. In a
+    list or with several partitions, they may be 15 seconds old. A list lacks them beyond 16 partitions.
     """
 
     name: str
@@ -221,6 +224,9 @@ class Channel(Answer):
     mode: str | None = None
     partition_of: str | None = None
     may_read: bool = True
+    expire_after_s: int | None = None
+    last_message_at_ms: int | None = None
+    is_finished: bool | None = None
 
 
 class Channels(Answer):

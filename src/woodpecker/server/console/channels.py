@@ -2,6 +2,7 @@
 
 import shlex
 from collections import defaultdict
+from collections.abc import Sequence
 from itertools import batched
 from math import ceil
 
@@ -17,10 +18,12 @@ from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, r
 from woodpecker.streaming.auth.requests import without_settings
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.client.describing import Activity, activity_in, known_activities
 from woodpecker.streaming.client.locating import described, locating
 from woodpecker.streaming.client.queues.state import QueueState, total_of
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.default_retention import inherited_ms
+from woodpecker.streaming.core.channels.expiry import expire_after_s
 from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.protection import is_protected
 from woodpecker.streaming.core.channels.topic_attributes import RETENTION, settings_of
@@ -31,6 +34,8 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ListChannels, Locate
 
 NAMES_AT_ONCE = 1_000
+# Each look at a list's activity costs a request to the store for each log.
+ACTIVITY_MS, ACTIVITY_S, MOST_PARTITIONS = 15_000.0, 1.0, 16
 
 
 async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
@@ -47,9 +52,18 @@ async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
         seen += [info for info in found.channels if not info.topic and _is_seen(backend, info)]
     seen.sort(key=lambda info: info.name)
     shown = [_visible_part(backend, info) for info in seen[: asked.limit]]
+    small = [info for info in shown if info.partitions <= MOST_PARTITIONS]
+    key = f"the activity of {hash(tuple(info.vcid for info in small))}"
+    known = await backend.shared(key, ACTIVITY_MS, lambda: _activities(backend, small))
     return answers.Channels(
-        channels=[_channel(backend, info) for info in shown], more=len(shown) < len(seen)
+        channels=[_channel(backend, info, known.get(info.vcid)) for info in shown],
+        more=len(shown) < len(seen),
     )
+
+
+async def _activities(backend: Backend, infos: Sequence[ChannelInfo]) -> dict[int, Activity]:
+    async with backend.service() as client:
+        return await known_activities(client.environment, infos, ACTIVITY_S)
 
 
 async def _seen_under(backend: Backend, prefix: str, asked: Listing) -> list[ChannelInfo]:
@@ -76,13 +90,18 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
         point = await read_point_of(backend, channel)
         now_ms = backend.runtime.now_us() // 1000
         mirrors = await mirrors_among(Mirrors(client.environment), [info], now_ms)
+    activity: Activity | None = activity_in([point])
+    if info.partitions > 1:
+        key = f"the activity of all partitions of {info.vcid}"
+        known = await backend.shared(key, ACTIVITY_MS, lambda: _activities(backend, [info]))
+        activity = known.get(info.vcid)
     state = await backend.cluster()
     owner = next(
         (pchannel for pchannel in state.pchannels if pchannel.pchannel == channel.pchannel), None
     )
     status = None if owner is None else owner.status
     return answers.ChannelDetail(
-        channel=_channel(backend, info),
+        channel=_channel(backend, info, activity),
         member="" if owner is None else owner.node,
         tail=position_text(point.position),
         stored_bytes=point.stored_bytes,
@@ -92,6 +111,7 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
         not_enforced=caveats_of(info),
         settings=[] if info.settings_withheld else _settings(info),
         may_change=backend.view.may_change
+        and not point.is_finished
         and backend.reception.allows(Action.WRITE, info.name, info.topic),
         mirror=mirrors.get(info.name),
     )
@@ -192,7 +212,7 @@ def _filter_text(where: Where) -> str:
     return shlex.join(words)
 
 
-def _channel(backend: Backend, info: ChannelInfo) -> answers.Channel:
+def _channel(backend: Backend, info: ChannelInfo, activity: Activity | None) -> answers.Channel:
     policy, source = policy_of(info.attributes), source_of(info.attributes)
     may_read_whole = info.topic and backend.reception.allows(Action.READ, info.topic)
     return answers.Channel(
@@ -209,5 +229,8 @@ def _channel(backend: Backend, info: ChannelInfo) -> answers.Channel:
         protected=is_protected(info.attributes),
         mode=mode_of(info.attributes) or None,
         partition_of=info.topic if may_read_whole else None,
+        expire_after_s=expire_after_s(info.attributes),
+        last_message_at_ms=None if activity is None else activity.known_ms,
+        is_finished=None if activity is None else activity.is_finished,
         may_read=backend.reception.allows(Action.READ, info.name, info.topic),
     )

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from types import EllipsisType
-from typing import Self
+from typing import Literal, Self
 
 from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.base.runtime.scope import Scope
@@ -23,6 +23,7 @@ from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.connection.routing import Routing
+from woodpecker.streaming.client.describing import ChannelDescription, describe_channels
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import Layouts
 from woodpecker.streaming.client.locating import locate, partitions_of
@@ -398,6 +399,33 @@ class StreamingClient:
             names += [info.name for info in page.channels]
             if not page.more:
                 return names
+
+    async def describe_channels(
+        self,
+        prefix: str = "",
+        *,
+        order: Literal["name", "last_message"] = "name",
+        limit: int = 1_000,
+        after: ChannelDescription | None = None,
+    ) -> list[ChannelDescription]:
+        """Describe one page of the channels that start with ``prefix`` and that you may see.
+
+        The facts come from counters, so the size of the channels does not matter. A page with fewer
+        than ``limit`` descriptions is the last one.
+
+        Args:
+            prefix: How the names begin.
+            order: With ``"last_message"``, the channel that was written last comes first, and
+                those without messages come last. Each page then costs a look at all channels with
+                the prefix.
+            limit: The size of the page, up to 10,000.
+            after: The last description of the previous page.
+        Raises:
+            InvalidRequest: An argument is invalid, or the cluster needs an upgrade.
+            Unavailable: The service, or the leader of one of the channels, is unreachable.
+        """
+        self._check()
+        return await describe_channels(self._env, prefix, order, limit, after)
 
     async def replicas(self) -> list[ReplicaDescription]:
         """Describe the replicas of all channels that you may read, sorted by channel and name.

@@ -83,7 +83,9 @@ def _erased_end(leader: PchannelLeader, vcid: int) -> Position | None:
 
 async def _unproven(leader: PchannelLeader, request: GetReadPoint) -> ReadPoint:
     vcid = request.vcid
-    counts = await count_messages(leader, vcid) if request.with_counts else None
+    counts = None
+    if request.with_counts:
+        counts = await count_messages(leader, vcid, skips_recent=request.skips_recent)
     if is_finished := vcid in leader.sequencer.fold.finished:
         # The record may still be on its way [C6].
         await leader.settled()

@@ -22,6 +22,7 @@ class GetReadPoint(Request["ReadPoint"]):
     pchannel: str
     vcid: int
     with_counts: bool = False
+    skips_recent: bool = False  # leave ``MessageCounts.recent`` at 0, which spares a read
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

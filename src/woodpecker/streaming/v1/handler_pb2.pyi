@@ -540,14 +540,16 @@ class WorkDown(_message.Message):
     def __init__(self, work_ready: _Optional[_Union[_work_pb2.WorkReady, _Mapping]] = ..., joined: _Optional[_Union[_work_pb2.Joined, _Mapping]] = ..., jobs: _Optional[_Union[_work_pb2.Jobs, _Mapping]] = ..., settled: _Optional[_Union[_work_pb2.Settled, _Mapping]] = ..., worker_ended: _Optional[_Union[_work_pb2.WorkerEnded, _Mapping]] = ..., drained: _Optional[_Union[_work_pb2.Drained, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., running_noted: _Optional[_Union[_work_pb2.RunningNoted, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class GetReadPointRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid", "with_counts")
+    __slots__ = ("pchannel", "vcid", "with_counts", "skips_recent")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     WITH_COUNTS_FIELD_NUMBER: _ClassVar[int]
+    SKIPS_RECENT_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
     with_counts: bool
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., with_counts: bool = ...) -> None: ...
+    skips_recent: bool
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., with_counts: bool = ..., skips_recent: bool = ...) -> None: ...
 
 class MessageCounts(_message.Message):
     __slots__ = ("messages", "offsets", "recent")

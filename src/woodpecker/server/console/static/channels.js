@@ -29,8 +29,17 @@ function kept(channel) {
     channel.retention_bytes !== null && `up to ${bytes(channel.retention_bytes)} per partition`,
     channel.compact && "compacted",
   ];
-  return limits.filter(Boolean).join(", ") || "forever";
+  return limits.filter(Boolean).join(", ") || (channel.expire_after_s === null ? "forever" : "everything");
 }
+
+const lastMessage = ({ last_message_at_ms: at }) => (at === 0 ? "never" : moment(at));
+
+function expiry(channel) {
+  if (channel.expire_after_s === null) return "";
+  return `after ${span(channel.expire_after_s * 1000)} without a message${channel.protected ? ", once it is not protected" : ""}`;
+}
+
+const finished = (channel) => channel.is_finished && html`<${State} kind="notice">finished<//>`;
 
 const MIRROR_STATES = {
   current: ["good", "current"],
@@ -61,7 +70,8 @@ export const ChannelsPage = () => html`
     columns=${[
       ["Channel", (channel) => (channel.may_read ? html`<${ChannelLink} name=${channel.name} />` : html`<${Text} value=${channel.name} />`)],
       ["Partitions", (channel) => count(channel.partitions), "number"],
-      ["Retention", kept, "wraps"],
+      ["Last message", (channel) => html`${lastMessage(channel)} ${finished(channel)}`, "wraps"],
+      ["Retention", (channel) => [kept(channel), expiry(channel)].filter(Boolean).join("; deleted "), "wraps"],
       ["Mode", (channel) => channel.mode],
       ["", (channel) => html`<${ManageChannel} channel=${channel} />`],
     ]}
@@ -92,6 +102,9 @@ export function ChannelPage({ name, session, part = "" }) {
         ["Read-only mirror of", found.channel.mirror_of && html`<${Text} value=${found.channel.mirror_of} />`],
         ["Mirror", found.mirror && html`<${MirrorState} mirror=${found.mirror} />`],
         ["Last complete", found.mirror && moment(found.mirror.complete_at_ms)],
+        ["State", finished(found.channel)],
+        ["Last message", lastMessage(found.channel)],
+        ["Expires", expiry(found.channel)],
         ["Retention", kept(found.channel)],
         ["Mode", found.channel.mode],
         ["Protection", found.channel.protected && "cannot be deleted"],

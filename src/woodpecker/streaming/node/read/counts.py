@@ -12,20 +12,23 @@ from woodpecker.streaming.node.serving import Serving
 from woodpecker.streaming.requests.partitions import RECENT_S, MessageCounts
 
 
-async def count_messages(serving: Serving, vcid: int) -> MessageCounts | None:
+async def count_messages(
+    serving: Serving, vcid: int, *, skips_recent: bool = False
+) -> MessageCounts | None:
     """Return None if the log has no offsets yet. Raises: Refused, and the errors of the store."""
     await channel_of(serving, vcid)
     fold = serving.sequencer.fold
     if vcid not in fold.offsets:
         return None
     await apply_age(serving, vcid)
-    first, recent = await _first_offset(serving, vcid), await _first_recent(serving, vcid)
+    first = await _first_offset(serving, vcid)
+    recent = None if skips_recent else await _first_recent(serving, vcid)
     await channel_of(serving, vcid)
     end = max(first, serving.sequencer.acked_offset(vcid))
     return MessageCounts(
         messages=fold.archives.of(vcid).messages_between(first, end),
         offsets=end - first,
-        recent=max(0, end - max(first, recent)),
+        recent=0 if recent is None else max(0, end - max(first, recent)),
     )
 
 
