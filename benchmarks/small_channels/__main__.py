@@ -64,9 +64,12 @@ class Member(ServerProcess):
     def cpu_s(self):
         return cpu_seconds_of(self.pid)
 
-    def metrics(self):
-        with open_directly(f"http://{self.http}/metrics", timeout_s=60) as reply:
+    def get(self, path):
+        with open_directly(f"http://{self.http}{path}", timeout_s=60) as reply:
             return reply.read().decode()
+
+    def metrics(self):
+        return self.get("/metrics")
 
 
 @asynccontextmanager
@@ -149,6 +152,18 @@ async def timed(member, label, work):
     say(f"{label}: {member.cpu_s - before_s:.2f} s, and a wait of {time.monotonic() - begun:.2f} s")
 
 
+async def look_around(member, client):
+    """Time the console's pages, and the calls with which a program lists its conversations."""
+    one = f"channels/{name_of(0)}"
+    tabs = [f"{one}/{tab}" for tab in ("messages", "partitions", "subscriptions", "replicas")]
+    lists = ["channels?limit=1000", "groups", "transactions", "logs"]
+    for path in ("overview", "members", *lists, one, *tabs):
+        await timed(member, f"page {path}", asyncio.to_thread(member.get, f"/api/v1/{path}"))
+    newest = client.describe_channels("chat.tenant7.", order="last_message", limit=20)
+    await timed(member, "the last 20 conversations of one of 100 tenants", newest)
+    await timed(member, "last(20)", (await client.open_channel(name_of(0))).last(20))
+
+
 async def measure(options, folder, limit):
     count, progress = options.channels, folder / "filled"
     async with running(empty := Member(folder / "empty", limit)) as client:
@@ -181,6 +196,7 @@ async def measure(options, folder, limit):
         say(f"one message a second: {await share_of_core(member, chat(client, options.seconds))}")
         await timed(member, "status", status(member))
         await timed(member, "metrics", asyncio.to_thread(member.metrics))
+        await look_around(member, client)
         say(f"peak memory since the restart: {peak_rss_mb(member.pid):.0f} MB")
 
 
