@@ -15,9 +15,10 @@ def test_concurrent_creations_share_their_writes():
 
 
 def test_channels_that_have_ended_leave_no_metadata():
-    work = partial(short_channels.turnover, channels=200, rounds=1, expires=False)
+    work = partial(short_channels.turnover, channels=200, rounds=1)
     (before, after), _ = run_model(work)
     assert (after["records"], after["notes"]) == (before["records"], before["notes"])
-    assert after["snapshot"] < before["snapshot"] + 1_000
+    # The head may still name the channels of the last change.
+    assert after["snapshot"] < before["snapshot"] + 3_000
     # A log remembers a bounded number of producers for a day, and each channel had its own.
     assert after["checkpoints"] < before["checkpoints"] + 200 * 90

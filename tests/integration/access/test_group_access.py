@@ -21,7 +21,7 @@ from tests.integration.access.access_kit import (
 from tests.integration.access.test_permissions import consumer_join
 from tests.processes import COMMAND, running
 
-from woodpecker.errors import Unavailable
+from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire.errors import Error
@@ -313,3 +313,12 @@ async def test_names_that_clients_choose_stay_text_on_one_line(service):
         assert "\\x1b[31m\\n2026" in output
         assert "\x1b" not in output
         assert not any(line.strip().startswith(FORGED[6:]) for line in output.splitlines())
+
+
+async def test_a_deletion_by_prefix_leaves_and_names_what_the_user_may_not_delete(service):
+    async with service.client() as client:
+        kept = await client.create_channel(service.fresh("pay.kept"))
+        async with service.client("read") as reader:
+            with pytest.raises(InvalidRequest, match=f"deleted 0 channels.*but not {kept.name}"):
+                await reader.delete_channels(prefix=kept.name)
+        assert await client.delete_channels(prefix=kept.name) == [kept.name]
