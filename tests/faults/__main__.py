@@ -18,6 +18,7 @@ MODULES = [
     "tests.faults.bank",
     "tests.faults.accounts",
     "tests.faults.growth",
+    "tests.faults.expiry",
     "tests.faults.power.scenarios",
     "tests.faults.power.failing_disks",
     "tests.faults.power.controls",

@@ -339,3 +339,25 @@ def test_the_newest_messages_and_the_channels_that_were_written_last(
         rb"last message\n\S+\n.* \d{4}-\S+Z\n.* never\n$", cli.ok(*listing, "--limit", "2")
     )
     assert re.search(rb"last.message:? +\d{4}-\S+Z", cli.ok("channel", "describe", channel))
+
+
+def test_a_channel_does_not_expire_unasked(cli) -> None:
+    alter = ("channel", "alter", "idle-chat")
+    cli.ok("channel", "create", "idle-chat", "--expire-after-s", "30d", "--protected")
+    assert cli.json("channel", "describe", "idle-chat")["expire_after_s"] == 30 * 86_400
+    cli.ok(*alter, "--expire-after-s", "1s")
+    time.sleep(1)  # the channel must really be this old
+    asked = "--yes to remove the whole channel idle-chat"
+    assert asked in cli.fails(3, *alter, "--no-protected")
+    cli.ok(*alter, "--expire-after-s", "0", "--no-protected")
+    assert asked in cli.fails(3, *alter, "--expire-after-s", "1s")
+    assert cli.json("channel", "describe", "idle-chat")["expire_after_s"] is None
+
+
+def test_a_deletion_takes_a_bookmark(cli, channel, tmp_path) -> None:
+    delete = ("channel", "delete", channel, "--yes", "--unchanged-since")
+    old = cli.json("channel", "bookmark", channel)["bookmark"]
+    cli.ok("produce", channel, str(tmp_path / "messages"))
+    assert "written to after unchanged_since" in cli.fails(6, *delete, old)
+    cli.ok(*delete, cli.json("channel", "bookmark", channel)["bookmark"])
+    assert channel not in [one["name"] for one in cli.json("channel", "list")]

@@ -22,6 +22,7 @@ from woodpecker.streaming.core.channels.topic_attributes import PREFIX
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import Floors, Life, VchannelRecord
 from woodpecker.streaming.core.refusals import Refusal, Refused
+from woodpecker.streaming.core.tables.finishes import Finish
 from woodpecker.streaming.core.tables.idleness import Elapsed, is_interrupted, served_since_ms
 from woodpecker.streaming.core.values import PartitionId, Position
 from woodpecker.streaming.core.write import admission, deleting, finishing
@@ -53,7 +54,7 @@ def fold_of(log: Log) -> Fold:
         fold.apply(admission.meta_of(fold, elapsed, tick=tick, limit=99, vcid=0))
     else:
         bodies: dict[str, kinds.Body] = {
-            "create": kinds.Create(name="chat"), "finish": finishing.Finish(), "delete": kinds.Delete()
+            "create": kinds.Create(name="chat"), "finish": Finish(), "delete": kinds.Delete()
         }  # fmt: skip
         fold.apply(admission.meta_of(fold, bodies[kind], tick=tick, limit=99, vcid=value))
     return fold

@@ -1,7 +1,5 @@
 """No command makes entries expire unasked, and none accepts a log that keeps too little."""
 
-import time
-
 import pytest
 
 
@@ -34,17 +32,3 @@ def test_an_existing_log_must_keep_what_its_creation_asks_for(cli):
     for asked in ("--retention-age-s=2d", "--retention-age-s=none", "--retention-bytes=1GB"):
         assert "retention_age_s=86400" in cli.fails(5, *create, asked)
     assert [cli(*create, *flags).exit_code for flags in ((), ("--retention-age-s=2h",))] == [0, 0]
-
-
-def test_a_channel_does_not_expire_unasked(cli):
-    cli.ok("channel", "create", "chat", "--expire-after-s", "30d", "--protected")
-    assert cli.json("channel", "describe", "chat")["expire_after_s"] == 30 * 86_400
-    cli.ok("channel", "alter", "chat", "--expire-after-s", "1s")
-    time.sleep(1)  # the channel must really be this old
-    asked = "--yes to remove the whole channel chat"
-    assert asked in cli.fails(3, "channel", "alter", "chat", "--no-protected")
-    cli.ok("channel", "alter", "chat", "--expire-after-s", "0", "--no-protected")
-    assert asked in cli.fails(3, "channel", "alter", "chat", "--expire-after-s", "1s")
-    assert cli.json("channel", "describe", "chat")["expire_after_s"] is None
-    seen = cli.json("channel", "bookmark", "chat")["bookmark"]
-    cli.ok("channel", "delete", "chat", "--yes", "--unchanged-since", seen)

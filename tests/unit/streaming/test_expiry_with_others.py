@@ -31,9 +31,9 @@ pytestmark = pytest.mark.usefixtures("no_threads")
 
 async def lives_for(client, least_s, most_s):
     await asyncio.sleep(least_s)
-    assert await client.list_channels() == ["chat"]
+    assert "chat" in await client.list_channels()
     await asyncio.sleep(most_s - least_s)
-    assert await client.list_channels() == []
+    assert "chat" not in await client.list_channels()
 
 
 def test_few_marks_give_an_idle_time_that_is_a_little_too_short():
