@@ -176,6 +176,7 @@ def compact(client, partitions):
     client.create_channels(["users"], partitions=partitions, compact=True, retention_bytes=1 << 20)
     channel = client.alter_channel("users", compact=streaming.Compaction(min_lag_ms=5))
     yield channel.compaction, channel.retention_bytes, channel.settings_withheld, channel.protected
+    yield channel.expire_after_s
     with channel.producer() as producer:
         yield producer.delete("7").index
     # The error names the partition, which is picked at random for a message without a key.

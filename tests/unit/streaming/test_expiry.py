@@ -4,6 +4,7 @@ import asyncio
 from functools import partial
 
 import pytest
+from tests.unit.streaming.erasure_kit import contents_of, holding
 from tests.unit.streaming.split_kit import run_cluster
 
 import woodpecker as wp
@@ -15,6 +16,7 @@ from woodpecker.streaming.node.write.deleting import delete_partition
 from woodpecker.streaming.requests.deleting import DeletePartition
 
 DAY_US = 86_400_000_000
+SECRET = b"5f1c9a07e3b2d846"
 run_alone = partial(run_cluster, members=1, timeout_s=3_600)
 run_three = partial(run_cluster, timeout_s=3_600)
 
@@ -292,5 +294,18 @@ def test_exist_ok_refuses_a_channel_that_expires_earlier():
         for options in ({"expire_after_s": 601}, {"retention_age_s": 60}):
             with pytest.raises(wp.AlreadyExists, match="an earlier expiry"):
                 await create(**options)
+
+    run_alone(scenario)
+
+
+def test_a_conditional_deletion_can_erase():
+    async def scenario(cluster):
+        chat, _ = await cluster.client.create_channels(["chat", "other"])
+        first, last = await send(chat, SECRET), await send(chat)
+        with pytest.raises(wp.Conflict):
+            await cluster.client.delete_channel("chat", unchanged_since=first, erase=True)
+        assert holding(contents_of(cluster.town), [SECRET])
+        await cluster.client.delete_channel("chat", unchanged_since=last, erase=True)
+        assert not holding(contents_of(cluster.town), [SECRET])
 
     run_alone(scenario)
