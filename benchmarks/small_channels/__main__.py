@@ -157,7 +157,8 @@ async def look_around(member, client):
     one = f"channels/{name_of(0)}"
     tabs = [f"{one}/{tab}" for tab in ("messages", "partitions", "subscriptions", "replicas")]
     lists = ["channels?limit=1000", "groups", "transactions", "logs"]
-    for path in ("overview", "members", *lists, one, *tabs):
+    # The first visit may load what later ones find in memory.
+    for path in ("overview", "members", *lists, one, *tabs) * 2:
         await timed(member, f"page {path}", asyncio.to_thread(member.get, f"/api/v1/{path}"))
     newest = client.describe_channels("chat.tenant7.", order="last_message", limit=20)
     await timed(member, "the last 20 conversations of one of 100 tenants", newest)

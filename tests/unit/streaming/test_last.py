@@ -105,6 +105,8 @@ async def test_kafka_s_batches_and_transactions(is_cold, small_ranges):
         assert await check(channel) == 6
         await txns.commit(3)
         assert await check(channel) == 8
+        await channel.finish()
+        assert await check(channel, 1, 2, 9) == 8
 
 
 @pytest.mark.deep
