@@ -271,8 +271,8 @@ def test_a_forced_trim_advises_a_reset_of_a_queue_but_not_of_a_redrive(cli, tmp_
     cli.ok("channel", "create", "dead")
     work = ("subscribe", "jobs", "q", "--shared", "--dead-letters", "dead", "--max", "1")
 
-    def add_dead_letter(payload):
-        named = {"channel": "jobs", "subscription": "q", "partition": "0", "offset": "0"}
+    def add_dead_letter(payload, offset="0"):
+        named = {"channel": "jobs", "subscription": "q", "partition": "0", "offset": offset}
         origin = [[f"woodpecker.dead.{name}", value] for name, value in named.items()]
         file = tmp_path / "letter"
         file.write_text(json.dumps({"payload": payload, "properties": origin}))
@@ -295,9 +295,11 @@ def test_a_forced_trim_advises_a_reset_of_a_queue_but_not_of_a_redrive(cli, tmp_
     stopped = re.search(r"woodpecker (subscription reset .*)`", cli.fails(12, *work))
     cli.ok(*stopped[1].split())
 
-    add_dead_letter("its original was trimmed")
+    add_dead_letter("beyond the end", offset="9")
     done = cli("subscription", "redrive", "jobs", "q")
-    assert done.exit_code == 12 and "originals of 1 dead letter of" in done.stderr
+    assert done.exit_code == 12 and "1 dead letter could not go back" in done.stderr
+    add_dead_letter("beyond the end", offset="9")
+    cli.ok("subscription", "redrive", "jobs", "q", "--accept-missing")
     assert cli.json("subscription", "redrive", "jobs", "q")["skipped"] == 0
 
 

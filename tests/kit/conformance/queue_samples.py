@@ -51,5 +51,17 @@ QUEUE_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
     (requests.ChangeQueue(**_NAMED, max_deliveries=0, is_committed=False), _REPORT),
     (requests.ResetQueue(**_NAMED, start=Start(form=StartForm.EARLIEST)), _LOCATED),
     (requests.RemoveQueue(**_NAMED), Done()),
-    (RedriveJobs(**_NAMED, offsets=(0, 7), ids=("a", "b")), JobsRedriven(handled=2, missing=1)),
+    (
+        RedriveJobs(
+            **_NAMED,
+            offsets=(0, 7),
+            ids=("a", "b"),
+            letters=(-1, 2),
+            ticks=(3, 4),
+            contents=(b"", b"c"),
+            stored=(5,),
+            sent_back=0,
+        ),
+        JobsRedriven(handled=2, missing=1, sent_back=-1),
+    ),
 )

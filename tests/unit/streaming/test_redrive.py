@@ -10,6 +10,7 @@ from tests.unit.tools.backup.kit import back_up, restored
 import woodpecker as wp
 from woodpecker.streaming import Redrive
 from woodpecker.streaming.client.connection.calls import ask_owner
+from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.queues import dead_letters
 from woodpecker.streaming.node.queues import redriving
@@ -83,17 +84,25 @@ async def test_a_letter_waits_for_the_jobs_of_its_key_and_later_ones_wait_for_it
 
 
 @on_virtual_time
-async def test_a_redriven_job_delays_retention_and_one_whose_original_is_gone_is_skipped(caplog):
+async def test_a_redriven_job_delays_retention_only_if_it_needs_its_original():
     async with two_members() as service:
         jobs = await service.client.create_channel("jobs")
         await give_up(jobs, b"trimmed")
         await jobs.trim("latest")
-        await give_up(jobs, b"kept")
+        assert await jobs.redrive("resize") == Redrive(messages=1, skipped=0)
 
-        assert await jobs.redrive("resize") == Redrive(messages=1, skipped=1)
-        assert "originals of 1 dead letter of" in caplog.text
+        await send(jobs, b"done", b"kept")
+        async with jobs.subscribe("resize", shared=True) as worker:
+            trimmed, done, kept = [await anext(worker) for _ in range(3)]
+            await worker.nack(trimmed, delay_s=600)
+            await worker.ack(done)
+            await worker.reject(kept)
+        await when(jobs, lambda state: state.dead == 2)
+        assert await jobs.redrive("resize") == Redrive(messages=1, skipped=0)
         assert (await jobs.trim("latest")).held_by == "resize"
-        assert [job.payload for job in await drain(jobs)] == [b"kept"]
+        assert [message.payload for message in await read(service.client, "jobs")] == [b"kept"]
+        await asyncio.sleep(600)
+        assert [job.payload for job in await drain(jobs)] == [b"trimmed", b"kept"]
 
 
 @on_virtual_time
@@ -155,8 +164,9 @@ async def test_a_job_is_not_reopened_while_its_letter_is_on_the_way():
         await reject(jobs, 1)
         (original,) = await read(service.client, "jobs")
         request = RedriveJobs(
-            pchannel=jobs.pchannel, vcid=jobs.vcid, name="resize", offsets=[0], ids=[original.id]
-        )
+            pchannel=jobs.pchannel, vcid=jobs.vcid, name="resize", offsets=[0], ids=[original.id],
+            letters=[1], ticks=[0], contents=[b""],
+        )  # fmt: skip
         asking = asyncio.create_task(
             ask_owner(service.client.environment, jobs.pchannel, request, "redrive")
         )
@@ -212,4 +222,73 @@ async def test_a_channel_restored_under_another_name_says_why_it_finds_no_letter
         await give_up(copy, b"c")
         assert await copy.redrive("resize") == Redrive(messages=1, skipped=2)
         assert "given up 3 jobs" in caplog.text
+        assert await copy.redrive("resize") == Redrive(messages=0, skipped=2)
+        assert await copy.redrive("resize", accept_missing=True) == Redrive(messages=0, skipped=2)
         assert await copy.redrive("resize") == Redrive(messages=0, skipped=0)
+
+
+async def redrive_interrupted(jobs, monkeypatch):
+    """Send letters back, but fail before the progress is stored."""
+
+    async def lost(*_):
+        raise wp.Unavailable("the connection was lost")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(SubscriptionAdmin, "commit", lost)
+        with pytest.raises(wp.Unavailable):
+            await jobs.redrive("resize")
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+@on_virtual_time
+async def test_a_repeat_after_an_interruption_runs_each_letter_once(monkeypatch, is_trimmed):
+    async with two_members() as service:
+        jobs = await service.client.create_channel("jobs")
+        await give_up(jobs, b"fails again", b"succeeds")
+        if is_trimmed:
+            await jobs.trim("latest")
+        await redrive_interrupted(jobs, monkeypatch)
+        await reject(jobs, 1)
+        assert [job.payload for job in await drain(jobs)] == [b"succeeds"]
+        await when(jobs, lambda state: state.dead == 3)
+        await move_log(service, jobs)
+
+        assert (await jobs.redrive("resize")).skipped == 0
+        assert [job.payload for job in await drain(jobs)] == [b"fails again"]
+        # The queue has forgotten the letters, so they can go back again on purpose.
+        failed = await service.client.open_channel("failed")
+        await failed.reset_subscription("redrive@resize@jobs", "earliest")
+        assert await jobs.redrive("resize") == Redrive(messages=2, skipped=0)
+        assert len(await drain(jobs)) == 2
+
+
+@on_virtual_time
+async def test_letters_stay_missing_after_an_interruption_and_a_reset(monkeypatch):
+    async with two_members() as service:
+        jobs = await service.client.create_channel("jobs")
+        await give_up(jobs, b"lost")
+        await (await service.client.open_channel("failed")).trim("latest")
+        await give_up(jobs, b"kept")
+        await redrive_interrupted(jobs, monkeypatch)
+
+        assert await jobs.redrive("resize") == Redrive(messages=1, skipped=1)
+        await jobs.reset_subscription("resize", "latest")
+        await move_log(service, jobs)
+        assert await jobs.redrive("resize") == Redrive(messages=0, skipped=1)
+
+
+@on_virtual_time
+async def test_letters_that_an_earlier_release_has_sent_back_are_not_missing():
+    async with two_members() as service:
+        jobs = await service.client.create_channel("jobs")
+        await give_up(jobs, b"sent back")
+        failed = await service.client.open_channel("failed")
+        own = {dead_letters.CHANNEL: "jobs", dead_letters.SUBSCRIPTION: "resize"}
+        async with failed.subscribe(
+            "redrive@resize@jobs", where=wp.Where(properties=own)
+        ) as progress:
+            await progress.ack(await anext(progress))
+        await give_up(jobs, b"new")
+
+        assert await jobs.redrive("resize") == Redrive(messages=1, skipped=0)
+        assert await jobs.redrive("resize") == Redrive(messages=0, skipped=0)

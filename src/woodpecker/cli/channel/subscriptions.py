@@ -191,12 +191,19 @@ def redrive(
             help="Read the dead letters from this channel instead of the configured one.",
         ),
     ] = None,
+    accept_missing: Annotated[
+        bool,
+        typer.Option(
+            "--accept-missing",
+            help="Exit with 0 although letters are skipped, and stop counting those in later runs.",
+        ),
+    ] = False,
     if_number: IfNumber = None,
 ) -> None:
     """Send the dead letters of a work queue back to it.
 
-    The queue delivers their original messages again, and no other reader gets them twice. Letters
-    that are missing, or whose originals are gone, are skipped, and the exit code is then 12.
+    The queue delivers their messages again, and no other reader gets them twice. While letters are
+    missing or cannot go back, they count as skipped, and the exit code is 12.
     """
     session: Session = ctx.obj
     session.writable()
@@ -204,14 +211,16 @@ def redrive(
     async def work(client: StreamingClient) -> Redrive:
         channel = await client.open_channel(name)
         check_number(name, channel.vcid, if_number)
-        return await channel.redrive(cursor, dead_letters=dead_letters)
+        return await channel.redrive(
+            cursor, dead_letters=dead_letters, accept_missing=accept_missing
+        )
 
     done = with_streaming(session, work)
     text = f"dead letters sent back to {name}: {done.messages}"
     if done.skipped:
-        text += f"; skipped, because they or their originals are gone: {done.skipped}"
+        text += f"; skipped, because they are missing or cannot go back: {done.skipped}"
     session.report({"cursor": cursor, "messages": done.messages, "skipped": done.skipped}, text)
-    if done.skipped:
+    if done.skipped and not accept_missing:
         raise typer.Exit(CODES["out_of_range"])
 
 

@@ -143,6 +143,10 @@ class QueueWorker:
         for handout in handouts:
             if acquired and handout.first <= acquired[-1].last_offset:
                 continue
+            if handout.first < sent_end and handout.chunk.record_batch is None:
+                # A redriven copy in a gap of the batch that was just added needs its own fetch.
+                self._worker.settle(Disposition.RELEASE, [(handout.first, handout.end)])
+                continue
             if (
                 handout.suspicion
                 and handout.suspicion.group == 1

@@ -47,6 +47,7 @@ class QueueReport:
     done: Position | None = None
     closed: Sequence[int] = ()
     suspects: int = 0
+    sent_back: int | None = None
     owner: str = ""
 
 
@@ -149,11 +150,13 @@ class JobsRedriven:
     """The result for the first ``handled`` offsets. Ask again for the others.
 
     Attributes:
-        missing: how many of those no longer have their message. The rest wait in the queue, or run.
+        missing: how many of those cannot go back. The rest wait in the queue, run or have run.
+        sent_back: how many of the queue's letters have come back in all, or -1 without a count.
     """
 
     handled: int
     missing: int = 0
+    sent_back: int = 0
 
 
 @declare(
@@ -164,11 +167,17 @@ class JobsRedriven:
 )
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RedriveJobs(Request[JobsRedriven]):
-    """Has a queue deliver the originals of dead letters again. Unfinished ones stay as they are.
+    """Has a queue deliver the jobs of dead letters again. Unfinished ones stay as they are.
 
     Attributes:
         offsets: at most ``MOST_REDRIVEN``, in ascending order.
         ids: for each of them the id that its letter names, or else the letter's ``content_id``.
+        letters: for each a digest of the letter's own id. Those that have come back already are
+            left out, until a request names them in ``stored``.
+        ticks: for each the tick of the letter.
+        contents: for each the encoded ``Content`` for the case that the original is gone, or b"".
+            Using one needs the permission to write to the channel [C1603].
+        sent_back: if given, the queue counts at least so many letters as sent back from now on.
     """
 
     pchannel: str
@@ -176,6 +185,11 @@ class RedriveJobs(Request[JobsRedriven]):
     name: str
     offsets: Sequence[int] = ()
     ids: Sequence[str] = ()
+    letters: Sequence[int] = ()
+    ticks: Sequence[int] = ()
+    contents: Sequence[bytes] = ()
+    stored: Sequence[int] = ()
+    sent_back: int | None = None
 
 
 QueueRequest = ListQueues | CreateQueue | ChangeQueue | ResetQueue | RemoveQueue | RedriveJobs

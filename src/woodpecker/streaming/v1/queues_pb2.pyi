@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class QueueReport(_message.Message):
-    __slots__ = ("name", "ack_wait_ms", "max_deliveries", "dead_letters", "is_ordered", "is_committed", "holds", "first", "end", "waiting", "running", "delayed", "rejected", "dead", "workers", "is_at_limit", "where", "trouble", "done", "closed", "suspects", "busiest_key", "owner")
+    __slots__ = ("name", "ack_wait_ms", "max_deliveries", "dead_letters", "is_ordered", "is_committed", "holds", "first", "end", "waiting", "running", "delayed", "rejected", "dead", "workers", "is_at_limit", "where", "trouble", "done", "closed", "suspects", "busiest_key", "owner", "sent_back")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ACK_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
@@ -31,6 +31,7 @@ class QueueReport(_message.Message):
     SUSPECTS_FIELD_NUMBER: _ClassVar[int]
     BUSIEST_KEY_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
+    SENT_BACK_FIELD_NUMBER: _ClassVar[int]
     name: str
     ack_wait_ms: int
     max_deliveries: int
@@ -54,7 +55,8 @@ class QueueReport(_message.Message):
     suspects: int
     busiest_key: bytes
     owner: str
-    def __init__(self, name: _Optional[str] = ..., ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., dead_letters: _Optional[str] = ..., is_ordered: bool = ..., is_committed: bool = ..., holds: bool = ..., first: _Optional[int] = ..., end: _Optional[int] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., rejected: _Optional[int] = ..., dead: _Optional[int] = ..., workers: _Optional[int] = ..., is_at_limit: bool = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., trouble: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., closed: _Optional[_Iterable[int]] = ..., suspects: _Optional[int] = ..., busiest_key: _Optional[bytes] = ..., owner: _Optional[str] = ...) -> None: ...
+    sent_back: int
+    def __init__(self, name: _Optional[str] = ..., ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., dead_letters: _Optional[str] = ..., is_ordered: bool = ..., is_committed: bool = ..., holds: bool = ..., first: _Optional[int] = ..., end: _Optional[int] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., rejected: _Optional[int] = ..., dead: _Optional[int] = ..., workers: _Optional[int] = ..., is_at_limit: bool = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., trouble: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., closed: _Optional[_Iterable[int]] = ..., suspects: _Optional[int] = ..., busiest_key: _Optional[bytes] = ..., owner: _Optional[str] = ..., sent_back: _Optional[int] = ...) -> None: ...
 
 class QueueReports(_message.Message):
     __slots__ = ("queues",)
@@ -147,23 +149,35 @@ class RemoveQueueRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class RedriveJobsRequest(_message.Message):
-    __slots__ = ("pchannel", "vcid", "name", "offsets", "ids")
+    __slots__ = ("pchannel", "vcid", "name", "offsets", "ids", "letters", "ticks", "contents", "stored", "sent_back")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
     IDS_FIELD_NUMBER: _ClassVar[int]
+    LETTERS_FIELD_NUMBER: _ClassVar[int]
+    TICKS_FIELD_NUMBER: _ClassVar[int]
+    CONTENTS_FIELD_NUMBER: _ClassVar[int]
+    STORED_FIELD_NUMBER: _ClassVar[int]
+    SENT_BACK_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcid: int
     name: str
     offsets: _containers.RepeatedScalarFieldContainer[int]
     ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., offsets: _Optional[_Iterable[int]] = ..., ids: _Optional[_Iterable[str]] = ...) -> None: ...
+    letters: _containers.RepeatedScalarFieldContainer[int]
+    ticks: _containers.RepeatedScalarFieldContainer[int]
+    contents: _containers.RepeatedScalarFieldContainer[bytes]
+    stored: _containers.RepeatedScalarFieldContainer[int]
+    sent_back: int
+    def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., offsets: _Optional[_Iterable[int]] = ..., ids: _Optional[_Iterable[str]] = ..., letters: _Optional[_Iterable[int]] = ..., ticks: _Optional[_Iterable[int]] = ..., contents: _Optional[_Iterable[bytes]] = ..., stored: _Optional[_Iterable[int]] = ..., sent_back: _Optional[int] = ...) -> None: ...
 
 class JobsRedriven(_message.Message):
-    __slots__ = ("handled", "missing")
+    __slots__ = ("handled", "missing", "sent_back")
     HANDLED_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
+    SENT_BACK_FIELD_NUMBER: _ClassVar[int]
     handled: int
     missing: int
-    def __init__(self, handled: _Optional[int] = ..., missing: _Optional[int] = ...) -> None: ...
+    sent_back: int
+    def __init__(self, handled: _Optional[int] = ..., missing: _Optional[int] = ..., sent_back: _Optional[int] = ...) -> None: ...

@@ -81,21 +81,26 @@ class QueueAdmin:
         )
         return sum_of(await together(count, holders))
 
-    async def redrive(self, cursor: str, *, dead_letters: str | None = None) -> Redrive:
+    async def redrive(
+        self, cursor: str, *, dead_letters: str | None = None, accept_missing: bool = False
+    ) -> Redrive:
         """Send the dead letters of a shared subscription back to it.
 
-        It delivers their original messages again, with the same ids. No other reader of the channel
-        gets them again. Dead letters that an earlier call sent back are left out, and so are those
-        that arrive during this call. The errors include those of ``describe_queue``.
+        It delivers their messages again with the same ids, also if the channel no longer has them.
+        No other reader gets them again. Dead letters that an earlier call sent back are left out,
+        and so are those that arrive during this call. The errors include those of
+        ``describe_queue``.
 
         Args:
             cursor: The name of the subscription.
             dead_letters: The channel to read the dead letters from. The default is the
                 subscription's current dead-letter channel.
+            accept_missing: Whether later calls stop counting the letters that this one skips.
         Raises:
             InvalidRequest: There is no dead-letter channel, you may not reset the subscription, too
-                many redriven jobs wait, or this handle does not cover all partitions.
-            NotFound: The subscription has given up jobs, but its first redrive finds no letter.
+                many redriven jobs wait, or this handle does not cover all partitions. Also if an
+                original is gone and you may not write to the channel.
+            NotFound: The subscription has given up jobs, but no redrive has found a letter.
             OutcomeUnknown: Some letters may have been sent back. Repeat the call.
             Fenced: Another redrive of this subscription has started.
         """
@@ -104,7 +109,8 @@ class QueueAdmin:
             raise InvalidRequest(
                 f"dead letters go back to a whole channel: open {first.topic or first.name!r}"
             )
-        state = await self.describe_queue(cursor)
+        reports = await self._reports(cursor)
+        state = total_of([state_of(report) for _, report in reports])
         target = dead_letters or state.dead_letters
         if target == NO_CHANNEL:
             raise InvalidRequest(
@@ -122,10 +128,13 @@ class QueueAdmin:
         try:
             holders = [self._admin_of(info) for info in await locate(self._env, target)]
         except NotFound:
-            if dead_letters or state.dead or not target.endswith(DEFAULT_SUFFIX):
+            if dead_letters or not (accept_missing or target.endswith(DEFAULT_SUFFIX)):
                 raise
             holders = []  # the default channel is created for the first letter
-        return await Redriving(self._env, sources, cursor).run(holders, state.dead)
+        numbers = {info.vcid: number for number, info in enumerate(sources)}
+        by_number = {numbers[info.vcid]: one for info, one in reports if info.vcid in numbers}
+        run = Redriving(self._env, sources, cursor, by_number)
+        return await run.run(holders, accept_missing=accept_missing)
 
     def _admin_of(self, info: ChannelInfo) -> SubscriptionAdmin:
         return SubscriptionAdmin(self._env, self._lanes.consume(info.pchannel), info)

@@ -13,6 +13,7 @@ from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.removal import NOT_HELD, Limit
+from woodpecker.streaming.core.tables.queues import first_needed
 from woodpecker.streaming.core.values import Position
 
 SLACK_MAX_US = 10_000_000
@@ -62,7 +63,7 @@ def removed_end_of(record: Trim | Cut) -> tuple[int, int]:
 def queued_from(fold: Fold, vcid: int) -> int:
     """Return the offset from which a channel's queues hold its messages [C90], or ``NOT_HELD``."""
     rows = fold.queues.of_channel(vcid)
-    return min((row.first for row in rows if row.settings.holds), default=NOT_HELD)
+    return min((first_needed(row) for row in rows if row.settings.holds), default=NOT_HELD)
 
 
 def with_holds(expiry: Expiry, limit: Limit) -> Expiry:

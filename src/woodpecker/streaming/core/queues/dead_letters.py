@@ -6,7 +6,7 @@ sends it again, so it arrives at least once.
 [C1035] A native queue drops rejected messages only if it was told to. By default they go to a channel
 that is named after the queue's, and is created for the first of them.
 
-[C1101] A redrive runs the job that a letter names again, with the permissions of whoever starts it.
+[C1101] A redrive runs the job that a letter names or holds, with the permissions of whoever starts it.
 So only those who may write to the job's channel can write a message that names it.
 """
 

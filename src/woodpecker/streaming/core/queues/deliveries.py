@@ -11,6 +11,7 @@ else with a message, and a Kafka client needs the lock to acknowledge as well.
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from copy import copy
+from itertools import product
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -78,6 +79,7 @@ class Deliveries:
         unread: not yet admitted from the channel. It includes all future offsets.
         redriven: in an ordered queue, not yet admitted because earlier ones of their key may be
             unread [C1601]. The value says whether an earlier leader may have delivered them.
+        copies: those of the row. The driver renews them when records have finished some [C1603].
         ready, alone: wait for a worker. ``alone`` has the isolated suspects.
         delayed, blocked: wait for their time, and for an earlier message of their key.
         orphaned: are given up at their deadline, unless their worker reconnects [C140].
@@ -100,6 +102,7 @@ class Deliveries:
         still_open = missing(merged([*row.finished, *row.rejected]), row.first, NEVER)
         self.unread: Spans[None] = Spans((a, b, None) for a, b in still_open)
         self.redriven: Spans[bool] = Spans()
+        self.copies = row.redrives.copies
         self.delayed = Timetable(row.delayed)
         self.skew_ms, self.stores_suspicions = 0, True
         self.keys: KeyOrder | None = None
@@ -220,7 +223,7 @@ class Deliveries:
 
         The record must be durable before anything more is delivered. ``row`` includes it.
         """
-        turns = Spans(row.redriven, count=0)
+        self.copies, turns = row.redrives.copies, Spans(row.redriven, count=0)
         offsets = merged((offset, offset + 1) for offset, _ in record.jobs)
         redriven = [part for span in offsets for part in turns.within(*span)]
         for first, end, _ in redriven:
@@ -244,29 +247,24 @@ class Deliveries:
         if self.keys is not None:
             self.keys.unread.take(first, end)
             self._admit_redriven()
-        for spans in (
-            self.unread,
-            self.redriven,
-            self.ready,
-            self.alone,
-            self.blocked,
-            self.orphaned,
-        ):
-            self._finished += [row[:2] for row in spans.take(first, end)]
-        self._finished += [row[:2] for row in self.delayed.take([(first, end)])]
+        maps = self.unread, self.redriven, self.ready, self.alone, self.blocked, self.orphaned
+        for gap in missing(self.copies, first, end):
+            self._finished += [row[:2] for spans in maps for row in spans.take(*gap)]
+            self._finished += [row[:2] for row in self.delayed.take([gap])]
 
     def is_overtaken_by(self, start: int) -> bool:
         """Whether it holds a message below the channel's start that has yet to be delivered [C1033]."""
         waiting = self.unread, self.redriven, self.ready, self.alone, self.blocked
-        lowest = [spans.rows[0][0] for spans in waiting if spans.rows]
-        lowest += [page.first for page in self.delayed.pages[:1]]
-        return self.settings.holds and min(lowest, default=NEVER) < start
+        below = merged(row for spans in waiting for row in spans.within(0, start))
+        below += merged(self.delayed.within(0, start))
+        return self.settings.holds and any(missing(self.copies, a, b) for a, b in below)
 
     def count_waiting(self, start: int, end: int) -> int:
-        """Return how many offsets between the channel's start and its end wait for a worker."""
+        """Return how many copies, and offsets from the channel's start to its end, wait."""
         admitted = self.ready, self.alone, self.blocked, self.redriven
-        kept = sum(spans.count - count_of(spans.within(0, start)) for spans in admitted)
-        return kept + count_of(self.unread.within(start, end))
+        count = sum(spans.count for spans in admitted) + count_of(self.unread.within(0, end))
+        gone = product((*admitted, self.unread), missing(self.copies, 0, start))
+        return count - sum(count_of(spans.within(*span)) for spans, span in gone)
 
     # --- workers and their credit ---
 
@@ -784,7 +782,7 @@ class Deliveries:
         return (
             *(tuple(getattr(self, name)) for name in (*_SPANS, *_LISTS)),
             *(tuple(getattr(self, name).items()) for name in _DICTS),
-            self.keys and self.keys.state(),
+            (self.keys and self.keys.state(), self.copies),
             (
                 self.settings,
                 self.generation,

@@ -13,7 +13,7 @@ from msgspec import Struct
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.spans import Ranges
 from woodpecker.streaming.core.queues.timetable import Page
-from woodpecker.streaming.core.values import ANYTHING, Where
+from woodpecker.streaming.core.values import ANYTHING, Properties, Where
 
 NAME_MAX_BYTES = 255
 REASON_MAX_CHARS = 256  # a longer reason is cut
@@ -125,6 +125,51 @@ class Turn(Struct, frozen=True, array_like=True, gc=False):
     key: int | None = None
 
 
+class Content(Struct, frozen=True, kw_only=True):
+    """A whole message. Its MessagePack is also the payload of a letter that has an encoding."""
+
+    payload: bytes
+    key: bytes = b""
+    type: str = ""
+    properties: Properties = ()
+
+
+class Copy(Struct, frozen=True, array_like=True, gc=False):
+    """Stands in for a redriven message that its channel no longer has [C1603].
+
+    Attributes:
+        tick, seq, index: the position that gives it its id.
+        content: an encoded ``Content``.
+    """
+
+    tick: int
+    seq: int
+    index: int
+    content: bytes
+
+
+Copies = tuple[tuple[int, int, Copy], ...]
+
+
+class Redrives(Struct, frozen=True, kw_only=True, array_like=True):
+    """What a queue stores for its redrives.
+
+    Attributes:
+        sent_back: how many of its dead letters have come back or were written off. It is -1 until
+            a redrive starts the count, because those below feature level 12 kept none.
+        letters: the digests of letters that have come back, until their redrive has stored that.
+        staged: the parts of the copies for the next ``ReopenJobs``.
+    """
+
+    sent_back: int = -1
+    letters: tuple[int, ...] = ()
+    copies: Copies = ()
+    staged: bytes = b""
+
+
+NO_REDRIVES = Redrives()
+
+
 class QueueRow(Struct, frozen=True, kw_only=True, array_like=True):
     """What the fold knows about one queue. All ranges are sorted and lie at or above ``first``.
 
@@ -147,6 +192,7 @@ class QueueRow(Struct, frozen=True, kw_only=True, array_like=True):
     dead: int = 0
     redriven: tuple[tuple[int, int, Turn], ...] = ()
     delayed: tuple[Page, ...] = ()
+    redrives: Redrives = NO_REDRIVES
 
 
 class StartQueue(Struct, frozen=True, kw_only=True):
@@ -196,15 +242,32 @@ class ReopenJobs(Struct, frozen=True, kw_only=True):
     Attributes:
         behind: the offset after the channel's last message.
         jobs: their offsets in ascending order, each with the ``key`` of its ``Turn``.
+        has_copies: whether the ``StageCopies`` before it have the messages of some of them.
+        letters: the digests of the letters that have come back, also for jobs that were unfinished.
+        stored: the digests of letters that no redrive will send again.
+        sent_back: the least value of ``Redrives.sent_back`` from now on.
     """
 
     channel: int
     name: str
     behind: int
     jobs: tuple[tuple[int, int | None], ...]
+    has_copies: bool = False
+    letters: tuple[int, ...] = ()
+    stored: tuple[int, ...] = ()
+    sent_back: int = -1
 
 
-QueueRecord = StartQueue | ConfigureQueue | DeleteQueue | QueueProgress | ReopenJobs
+class StageCopies(Struct, frozen=True, kw_only=True):
+    """Has the part of some encoded ``Copies`` that begins at the byte ``at`` [C1603]."""
+
+    channel: int
+    name: str
+    at: int
+    part: bytes
+
+
+QueueRecord = StartQueue | ConfigureQueue | DeleteQueue | QueueProgress | ReopenJobs | StageCopies
 
 
 def name_problem(name: str) -> str | None:

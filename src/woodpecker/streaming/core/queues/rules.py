@@ -35,6 +35,8 @@ LEAST_UNFINISHED = 100
 HOLES_MAX = 3 * QUEUE_UNFINISHED
 # The most redriven messages that may wait in a queue, each of which takes room in its row.
 REDRIVEN_MAX = QUEUE_UNFINISHED
+# The most letters that a queue remembers for redrives that were interrupted, each after one step.
+REMEMBERED_LETTERS = 10_000
 # The delayed messages of all queues of a log. Those beyond it count as unfinished.
 LOG_DELAYED = 5_000_000
 # An ordered queue also keeps the key of each delayed message, which therefore counts this often.

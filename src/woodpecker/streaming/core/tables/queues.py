@@ -6,23 +6,29 @@
   message is finished only as a dead letter, and only a redrive brings a finished one back.
 - [C1600] A redrive reopens the original message in its own queue. It adds nothing to the channel,
   so the message keeps its id and no other reader sees it again.
+- [C1604] The record that reopens jobs also counts their letters and remembers them, so a repeated
+  redrive neither runs a job twice nor overlooks that letters are missing.
 """
 
 from collections.abc import Container, Iterable
 
 from msgspec.structs import replace
 
+from woodpecker.streaming.core.queues.copies import unstaged
 from woodpecker.streaming.core.queues.records import (
+    NO_REDRIVES,
     ConfigureQueue,
     DeleteQueue,
     QueueProgress,
     QueueRecord,
     QueueRow,
+    Redrives,
     ReopenJobs,
+    StageCopies,
     StartQueue,
     Turn,
 )
-from woodpecker.streaming.core.queues.rules import NO_SEQ
+from woodpecker.streaming.core.queues.rules import NO_SEQ, REMEMBERED_LETTERS
 from woodpecker.streaming.core.queues.spans import (
     Range,
     Ranges,
@@ -67,6 +73,9 @@ class QueueTable(PerChannelTable[str, QueueRow]):
             self[key] = replace(row, settings=record.settings)
         elif isinstance(record, ReopenJobs):
             self[key] = reopened(row, record)
+        elif isinstance(record, StageCopies):
+            staged = row.redrives.staged[: record.at] + record.part
+            self[key] = replace(row, redrives=replace(row.redrives, staged=staged))
         elif is_current(row, record.generation):
             self[key] = progressed(row, record, packs=packs)
 
@@ -78,7 +87,11 @@ def started(before: QueueRow | None, record: StartQueue, tick: int) -> QueueRow:
     # A restore may have put the generation ahead of the ticks.
     generation = max(tick, before.generation + 1)
     return QueueRow(
-        settings=record.settings, generation=generation, first=record.first, dead=before.dead
+        settings=record.settings,
+        generation=generation,
+        first=record.first,
+        dead=before.dead,
+        redrives=Redrives(sent_back=before.redrives.sent_back),
     )
 
 
@@ -138,7 +151,9 @@ def _progressed(row: QueueRow, record: QueueProgress, finished: list[Range]) -> 
     for first, end in record.dead:
         dead += count_of(missing(finished, first, end))
         include(finished, first, end)
-    redriven = row.redriven
+    redriven, redrives = row.redriven, row.redrives
+    if redrives.copies:
+        redrives = replace(redrives, copies=_without(redrives.copies, [*done, *record.dead]))
     if returned or redriven:
         again = [part for a, b, _ in record.returned for part in _overlap(rejected, a, b)]
         closed = [*done, *record.dead, *(span[:2] for span in record.rejected), *again]
@@ -152,6 +167,7 @@ def _progressed(row: QueueRow, record: QueueProgress, finished: list[Range]) -> 
         rejected=_without(rejected, record.dead),
         dead=dead,
         redriven=redriven,
+        redrives=redrives,
     )
 
 
@@ -167,9 +183,16 @@ def finished_ranges(row: QueueRow) -> Ranges:
     return tuple([part for span in row.finished for part in missing(delayed, *span)])
 
 
+def first_needed(row: QueueRow) -> int:
+    """Return the first unfinished offset for which a queue needs the channel's message [C1603]."""
+    if not row.redrives.copies:
+        return row.first
+    return merged([(-1, row.first), *finished_ranges(row), *row.redrives.copies])[0][1]
+
+
 def needs_level_12(row: QueueRow) -> bool:
     """Return whether a row has anything that the formats of lower levels lack."""
-    return bool(row.redriven or row.delayed) or any(
+    return bool(row.redriven or row.delayed or row.redrives != NO_REDRIVES) or any(
         isinstance(back.suspicion, tuple) for _, _, back in row.returned
     )
 
@@ -192,7 +215,22 @@ def reopened(row: QueueRow, record: ReopenJobs) -> QueueRow:
             offset, offset + 1, Turn() if key is None else Turn(record.behind, number, key)
         )
     row = unfinishing(row, merged((offset, offset + 1) for offset, _ in jobs))
-    return replace(row, redriven=tuple(redriven.rows))
+    redrives = _redrives_after(row, record, {offset for offset, _ in jobs})
+    return replace(row, redriven=tuple(redriven.rows), redrives=redrives)
+
+
+def _redrives_after(row: QueueRow, record: ReopenJobs, offsets: Container[int]) -> Redrives:
+    before, stored = row.redrives, set(record.stored)
+    added = unstaged(before.staged) if record.has_copies else ()
+    copies = [*before.copies, *(one for one in added if one[0] in offsets)]
+    letters = [one for one in (*before.letters, *record.letters) if one not in stored]
+    count = before.sent_back + len(record.letters) if before.sent_back >= 0 else -1
+    return Redrives(
+        # A letter may have been written twice, or be sent back twice on purpose.
+        sent_back=min(max(count, record.sent_back), row.dead),
+        letters=tuple(letters[-REMEMBERED_LETTERS:]),
+        copies=tuple(sorted(copies, key=lambda one: one[0])),
+    )
 
 
 def _overlap[V](rows: _Rows[V], first: int, end: int) -> list[Range]:

@@ -6,7 +6,7 @@ from collections.abc import Generator, Sequence
 from hashlib import blake2b
 from operator import attrgetter
 
-from msgspec import Struct
+from msgspec import Struct, msgpack, structs
 
 from woodpecker.streaming.codec.kafka_records import (
     HELD_RECORDS,
@@ -14,10 +14,12 @@ from woodpecker.streaming.codec.kafka_records import (
     has_doubtful_count,
     read_head,
 )
-from woodpecker.streaming.codec.slices import KAFKA, Entry
+from woodpecker.streaming.codec.slices import KAFKA, PLAIN, Entry
 from woodpecker.streaming.core.batch_meta import Records
+from woodpecker.streaming.core.queues.dead_letters import original
 from woodpecker.streaming.core.queues.delays import DELIVER_AFTER, any_delayed, due_ms_of
-from woodpecker.streaming.core.queues.rules import Suspicion
+from woodpecker.streaming.core.queues.records import Content, Copy
+from woodpecker.streaming.core.queues.rules import NO_SEQ, Suspicion
 from woodpecker.streaming.core.queues.spans import Ranges, merged
 from woodpecker.streaming.core.read.assembly import Delivery
 from woodpecker.streaming.core.read.filters import passing
@@ -261,6 +263,20 @@ class Chunk:
         else:
             size_bytes = sum([piece.meta.size_bytes for piece in source.pieces])
         return -(-size_bytes * count // (self.end - self.offset))
+
+
+def chunk_of_copy(offset: int, copy: Copy, term: int) -> Chunk:
+    """Return the chunk of a redriven message that only its queue still has [C1603]."""
+    content, size_bytes = msgpack.decode(copy.content, type=Content), len(copy.content)
+    entry = Entry(
+        kind=PLAIN, offset=offset, span=1, messages=1, seq=copy.seq, tick=copy.tick, low=copy.seq,
+        term=term, newest_ms=copy.tick // 1000, size_bytes=size_bytes, payloads=[content.payload],
+        keys=[content.key], properties=[original(content.properties)], types=[content.type],
+    )  # fmt: skip
+    chunk = Chunk(entry, NO_SEQ)
+    whole = structs.replace(whole_of_entry(entry), indexes=[copy.index] if copy.index else ())
+    chunk.native = Part(whole, offset, offset + 1, chunk.size_bytes)
+    return chunk
 
 
 class Handout(Struct, frozen=True):

@@ -17,10 +17,11 @@ from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scope import Scope
 from woodpecker.errors import WoodpeckerError
+from woodpecker.streaming.core.queues.copies import copy_at
 from woodpecker.streaming.core.queues.spans import merged
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.queues.letters import Letter, read_letters
+from woodpecker.streaming.node.queues.letters import Letter, Letters, read_letters
 from woodpecker.streaming.node.queues.queue import Queue
 
 # A producer is used for this long. Each one takes a row in the target's table of sessions, and a
@@ -171,6 +172,19 @@ class DeadLetters:
         target.trouble = ""
 
 
+async def _waits_for_backup(
+    target: _Target, leader: PchannelLeader, queue: Queue, found: Letters
+) -> bool:
+    """Return whether a copy must stay, because a backup may lack its new letter [C133]."""
+    if not any(copy_at(queue.state.copies, offset) for offset in found.offsets):
+        return False
+    with suppress(WoodpeckerError):
+        if not await leader.letter_holds.is_backup_running():
+            return False
+    target.unreadable[queue] = "redriven jobs have failed again, and a backup may be running"
+    return True
+
+
 async def _turn(
     target: _Target, leader: PchannelLeader, queue: Queue, send: Send
 ) -> WoodpeckerError | None:
@@ -180,8 +194,12 @@ async def _turn(
     except (Refused, WoodpeckerError) as error:
         target.unreadable[queue] = f"the rejected messages cannot be read: {error}"
         return None
+    if await _waits_for_backup(target, leader, queue, found):
+        return None
     target.unreadable.pop(queue, None)
     outcomes = await send(found.letters)
+    if await _waits_for_backup(target, leader, queue, found):
+        return None
     sent = [
         (offset, offset + 1)
         for offset, error in zip(found.offsets, outcomes, strict=True)

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from woodpecker.streaming.core.queues import rules
+from woodpecker.streaming.core.queues.copies import before_copies
 from woodpecker.streaming.core.queues.deliveries import Deliveries
 from woodpecker.streaming.node.queues.chunks import Chunk, Handout, Part
 from woodpecker.streaming.node.queues.payloads import Payloads
@@ -38,10 +39,9 @@ def dispatch[W: Taker](  # noqa: C901, PLR0912, PLR0915  every further call woul
         reserve: must agree before native workers get more than ``small_bytes`` together. Kafka's
             connections reserve for themselves.
     """
-    size_bytes = 0
     handouts: dict[W, list[Handout]] = {}
-    backlog = state.ready.count + max(0, end - state.next_unread)
-    share, start, is_starved = rules.fair_share(backlog, len(state.credit)), 0, False
+    share = rules.fair_share(state.ready.count + max(0, end - state.next_unread), len(state.credit))
+    size_bytes, start, is_starved = 0, 0, False
     while state.credit:
         offer = state.offer(start) if state.ready.rows or state.alone.rows else None
         if offer is None:
@@ -67,8 +67,10 @@ def dispatch[W: Taker](  # noqa: C901, PLR0912, PLR0915  every further call woul
         if part is None and needs_part and (part := payloads.unpack(chunk, first)) is None:
             break
         last = min(last, (part or chunk).end)
-        if part and not part.is_whole and payloads.skip_absent(chunk, part, first, last):
-            continue
+        if part and not part.is_whole:
+            last = before_copies(state.copies, first, last)
+            if payloads.skip_absent(chunk, part, first, last):
+                continue
         count, cost_bytes = _portion(worker, chunk, part, last - first, share, most_bytes)
         if not worker.is_kafka:
             if size_bytes + cost_bytes > small_bytes and not reserve(size_bytes, cost_bytes):

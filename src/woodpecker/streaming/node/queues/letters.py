@@ -54,8 +54,11 @@ async def read_letters(leader: PchannelLeader, queue: Queue) -> Letters:
     source = await source_of(leader, queue.vcid, queue.name)
     found = Letters(generation=queue.generation, letters=[], offsets=[], expired=[])
     size_bytes, last_read, budget = 0, None, WorkBudget(leader.context.scheduler)
-    for first, end, why in queue.rejected()[:ROUND_READS]:
+    ranges = queue.rejected()[:ROUND_READS]
+    for first, end, why in ranges:
         handouts, reached = await queue.read(first, end, last_read)
+        if reached < end and len(ranges) < ROUND_READS and queue.state.copies:
+            ranges.append((reached, end, why))  # a read returns only one copy
         count = len(found.letters)
         there = merged((given.first, given.end) for given in handouts)
         found.expired.extend(missing(there, first, reached))

@@ -13,12 +13,13 @@ from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.auth.read_rates import Reader
+from woodpecker.streaming.core.queues.copies import copy_at
 from woodpecker.streaming.core.queues.deliveries import Deliveries
 from woodpecker.streaming.core.queues.rules import NO_SEQ
 from woodpecker.streaming.core.queues.spans import Range, Spans, count_of, missing
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.values import ANYTHING
-from woodpecker.streaming.node.queues.chunks import Chunk, Part
+from woodpecker.streaming.node.queues.chunks import Chunk, Part, chunk_of_copy
 from woodpecker.streaming.node.queues.leading import Leading
 from woodpecker.streaming.node.queues.source import (
     CHUNK_OVERHEAD_BYTES,
@@ -80,6 +81,8 @@ class Payloads:
 
     def first_from(self, offset: int) -> Chunk | None:
         """Return the chunk that holds an offset, or else the next one in memory."""
+        if self._state.copies and (copy := copy_at(self._state.copies, offset)):
+            return chunk_of_copy(offset, copy, self._leader.term)
         row = self._chunks.first_from(offset)
         return None if row is None else row[2]
 
@@ -140,7 +143,7 @@ class Payloads:
             if due_ms := part.due_times(first, last):
                 state.skew_ms = self._skew_ms()
         state.admit(first, last, chunk.seq, keys, due_ms)
-        if due_ms and chunk in self._sizes:
+        if due_ms:
             self.drop_if_spent(chunk)
         return True
 
@@ -160,7 +163,7 @@ class Payloads:
     def read_ahead(self, end: int) -> None:
         """Read on towards ``end``, if the next unread message is missing or little is in memory."""
         first, (reached, scan_seq) = self._state.next_unread, self._ahead
-        if first >= end or _AHEAD in self._reads:
+        if first >= end or _AHEAD in self._reads or copy_at(self._state.copies, first):
             return
         if not self._chunks.overlaps(first, first + 1):
             self._start(_AHEAD, (first, end), scan_seq if reached <= first else NO_SEQ)
@@ -243,7 +246,7 @@ class Payloads:
 
     def drop_if_spent(self, chunk: Chunk) -> None:
         """Drop a chunk if none of its messages waits for a worker."""
-        if not self._is_needed(chunk):
+        if not self._is_needed(chunk) and chunk in self._sizes:
             self._drop(chunk)
 
     def _drop(self, chunk: Chunk) -> None:

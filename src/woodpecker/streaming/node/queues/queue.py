@@ -12,6 +12,7 @@ from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim
 from woodpecker.streaming.core.features import DELAYED_JOBS
 from woodpecker.streaming.core.offsets import Offsets, delivered
 from woodpecker.streaming.core.queues import rules
+from woodpecker.streaming.core.queues.copies import before_copies, copy_at
 from woodpecker.streaming.core.queues.deliveries import NEVER, Deliveries
 from woodpecker.streaming.core.queues.records import (
     DELAY_MAX_MS,
@@ -23,15 +24,17 @@ from woodpecker.streaming.core.queues.records import (
     QueueSettings,
     Rejection,
     ReopenJobs,
+    StageCopies,
     StartQueue,
 )
 from woodpecker.streaming.core.queues.spans import Range, Ranges, merged, overlapping
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.tables.finishes import Finish
+from woodpecker.streaming.core.tables.queues import first_needed
 from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.core.write.admission import gone
-from woodpecker.streaming.node.queues.chunks import Chunk, Handout
+from woodpecker.streaming.node.queues.chunks import Chunk, Handout, chunk_of_copy
 from woodpecker.streaming.node.queues.dispatch import dispatch
 from woodpecker.streaming.node.queues.draining import tell_if_drained
 from woodpecker.streaming.node.queues.leading import DelayedLoad, Leading, QueueLoad
@@ -110,7 +113,7 @@ class Queue:
         self._is_scheduled = self._is_running = False
         self._durable_generation = -1
         self._offsets, self._ends = leader.sequencer.fold.offsets, leader.sequencer.fold.finished
-        self._first = 0  # all below it was finished when ``_skip_removed`` last looked
+        self._first = 0  # it needed no message below this when ``_skip_removed`` last looked
         self._quota = Reader(self.wake, program=("queue", name))
         memory = around.budget.memory
         self.usage = memory.new_usage()  # the queue and all its workers count as one client
@@ -273,12 +276,12 @@ class Queue:
             worker.change_credit(worker.credit, worker.credit_bytes)
         await self._rewind()
 
-    async def reopen(self, record: ReopenJobs) -> None:
+    async def reopen(self, record: ReopenJobs, staging: Iterable[StageCopies] = ()) -> None:
         """Durably reopen messages that ``redriving.py`` has checked. Locks stay as they are."""
         self._check()
-        self._leader.write_record(record)
+        self._leader.write_records([*staging, record])
         self.state.reopen(self._leader.sequencer.fold.queues[self.vcid, self.name], record)
-        await self._rewind()
+        await (self._rewind() if record.jobs else self._leader.settled())
 
     async def _rewind(self) -> None:
         """Look at earlier offsets again, once the record that has asked for that is durable."""
@@ -325,12 +328,16 @@ class Queue:
             last_read: the chunk of an earlier result, which spares reading and unpacking it again.
         """
         self._check()
-        if last_read is not None and last_read.offset <= first < last_read.end:
+        copies = self.state.copies
+        if copy := copy_at(copies, first):
+            chunks, reached = [chunk_of_copy(first, copy, self._leader.term)], first + 1
+        elif last_read is not None and last_read.offset <= first < last_read.end:
             chunks, reached = [last_read], last_read.end
         else:
             with as_refusals():
                 stretch = await read_stretch(self._leader, self.vcid, self.settings, (first, end))
             chunks, reached = stretch.chunks, stretch.end
+        end = before_copies(copies, first + 1, end)
         handouts: list[Handout] = []
         budget, size_bytes = WorkBudget(self._leader.listeners.scheduler), 0
         for chunk in chunks:
@@ -476,11 +483,11 @@ class Queue:
         fold = self._leader.sequencer.fold
         row = fold.queues.get((self.vcid, self.name))
         if row is not None:
-            self._first, start = row.first, fold.offsets[self.vcid].start
+            self._first, start = first_needed(row), fold.offsets[self.vcid].start
             if self.is_overtaken:
                 self._dismiss(overtaken(self._leader, self.vcid, self.name))
             elif (
-                row.first < start
+                self._first < start
                 and (self.state.unfinished or self.state.delayed)
                 and not self.settings.holds
             ):
@@ -572,6 +579,10 @@ class Queue:
             if record.generation == self.state.generation:
                 self.state.confirm(record)
                 has_rejected = has_rejected or bool(record.rejected)
+        if self.state.copies and (
+            row := self._leader.sequencer.fold.queues.get((self.vcid, self.name))
+        ):
+            self.state.copies = row.redrives.copies
         # Only an ordered queue, and one of a finished channel, waits for a record to be durable.
         waits = self.state.keys is not None or self.vcid in self._ends
         if waits or self.state.has_progress or not self._writer.is_idle:

@@ -10,7 +10,7 @@ from msgspec import structs
 
 from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.queues.spans import merged
-from woodpecker.streaming.core.tables.queues import finished_ranges
+from woodpecker.streaming.core.tables.queues import finished_ranges, first_needed
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -66,7 +66,7 @@ class QueueRequests:
                 self._caller.note_done(request, fold)
                 return await self._located(queue, with_ranges=False)
             case RedriveJobs():
-                result = await redrive(leader, request)
+                result = await redrive(leader, request, self._caller)
                 self._caller.note_done(request, fold)
                 return result
             case RemoveQueue():
@@ -122,6 +122,7 @@ class QueueRequests:
 
     def _report(self, queue: Queue) -> QueueReport:
         found, settings = queue.describe(), queue.settings
+        sent_back = self._leader.sequencer.fold.queues[queue.vcid, queue.name].redrives.sent_back
         return QueueReport(
             name=queue.name,
             ack_wait_ms=settings.ack_wait_ms,
@@ -139,6 +140,7 @@ class QueueRequests:
             suspects=found.suspects,
             rejected=found.rejected,
             dead=found.dead,
+            sent_back=sent_back if sent_back >= 0 else None,
             workers=found.workers,
             is_at_limit=found.is_at_limit,
             trouble=self._dead_letters.trouble(queue),
@@ -153,7 +155,8 @@ class QueueRequests:
             if with_ranges and row is not None
             else ()
         )
-        done = await self._position_of(queue, report.first, report.end)
+        first = report.first if row is None else max(report.first, first_needed(row))
+        done = await self._position_of(queue, first, report.end)
         return replace(report, done=done, closed=list(chain.from_iterable(closed)))
 
     async def _position_of(self, queue: Queue, first: int, end: int) -> Position:

@@ -8,6 +8,7 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.queues.records import QueueRow
 from woodpecker.streaming.core.removal import NOT_HELD
+from woodpecker.streaming.core.tables.queues import first_needed
 
 ASK_AGAIN_MS = 5_000.0
 
@@ -35,17 +36,23 @@ class DeadLetterHolds:
         if [row.generation for row in now] != [row.generation for row in before]:
             return 0
         pairs = zip(before, now, strict=True)
-        return min((old.first for old, new in pairs if new.dead != old.dead), default=NOT_HELD)
+        return min(
+            (first_needed(old) for old, new in pairs if new.dead != old.dead), default=NOT_HELD
+        )
 
     def _queues_of(self, vcid: int) -> list[QueueRow]:
         return [row for row in self._fold.queues.of_channel(vcid) if row.settings.dead_letters]
+
+    async def is_backup_running(self) -> bool:
+        """Return whether a backup holds the log now. Raises: Unavailable."""
+        return await self._log.is_held()
 
     async def release(self, vcid: int) -> None:
         """End the holds if the channel has one and no backup is running. Raises: Unavailable."""
         if self.lowest(vcid) == NOT_HELD or self._runtime.monotonic_ms() < self._ask_at_ms:
             return
         rows = {channel: self._queues_of(channel) for channel, _ in self._fold.queues}
-        if await self._log.is_held():
+        if await self.is_backup_running():
             self._ask_at_ms = self._runtime.monotonic_ms() + ASK_AGAIN_MS
         else:
             self._released = rows

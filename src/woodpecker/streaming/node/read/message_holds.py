@@ -10,6 +10,7 @@ from woodpecker.streaming.core.removal import (
     Removal,
     limit_of,
 )
+from woodpecker.streaming.core.tables.queues import first_needed
 from woodpecker.streaming.node.serving import Serving
 
 
@@ -37,7 +38,7 @@ def _holds(serving: Serving, vcid: int) -> Iterator[MessageHold]:
     for key in fold.queues.keys_of(vcid):
         row = fold.queues[key]
         kind = HolderKind.QUEUE if row.settings.holds else HolderKind.SHARE_GROUP
-        yield MessageHold(kind, key[1], offset=row.first)
+        yield MessageHold(kind, key[1], offset=first_needed(row))
     if (offset := serving.letter_holds.lowest(vcid)) != NOT_HELD:
         yield MessageHold(HolderKind.BACKUP, "in progress", offset=offset)
     for (name, _), position in fold.holds.of(vcid).items():
