@@ -112,7 +112,7 @@ COUNTS = {
     "Channel.describe_queue": (1, 2, 2),
     "Channel.alter_queue": (4, 8, 8),
     "Channel.trim": (14, 14, 18),
-    "Channel.redrive": (6, 8, 8),
+    "Channel.redrive": (10, 14, 16),
     "Producer.open": (1, 5, 4),
     "Producer.send": (1, 1, 1),
     "Producer.delete": (1, 1, 1),
