@@ -103,7 +103,7 @@ AREAS = {
     ),
     "programs": Area(
         tests="integration/programs/* compatibility/portable/*",
-        code="base/* blocking/* streaming/client/queues/*",
+        code="base/* blocking/* streaming/client/queues/* /examples/conversations.py",
     ),
     "releases": Area(
         tests="integration/releases/*",
