@@ -107,10 +107,10 @@ async def restore_parts(
         await source.check_kept()
     warn_of_retention(ages)
     if failures:
-        error = as_one("not restored", [as_one(what, [x]) for what, x in failures.items()])
+        problem = as_one("not restored", [as_one(what, [x]) for what, x in failures.items()])
         if unnamed := list(failures)[MOST_NAMED:]:
-            error.args = (f"{error}: {', '.join(unnamed)}",)
-        raise error
+            problem.args = (f"{problem}: {', '.join(unnamed)}",)
+        raise problem
 
 
 def check_parts(source: Source, parts: Parts) -> Parts:
