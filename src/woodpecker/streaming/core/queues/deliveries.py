@@ -11,7 +11,6 @@ else with a message, and a Kafka client needs the lock to acknowledge as well.
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from copy import copy
-from itertools import product
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -263,8 +262,10 @@ class Deliveries:
         """Return how many copies, and offsets from the channel's start to its end, wait."""
         admitted = self.ready, self.alone, self.blocked, self.redriven
         count = sum(spans.count for spans in admitted) + count_of(self.unread.within(0, end))
-        gone = product((*admitted, self.unread), missing(self.copies, 0, start))
-        return count - sum(count_of(spans.within(*span)) for spans, span in gone)
+        for gone in missing(self.copies, 0, start):
+            count -= sum(count_of(spans.within(*gone)) for spans in admitted)
+            count -= count_of(self.unread.within(*gone))
+        return count
 
     # --- workers and their credit ---
 
