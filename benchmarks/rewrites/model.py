@@ -147,6 +147,7 @@ class Log:
 
     def take_over(self):
         self.leader_tick, budget = self.clock_us, self.context.archive_budget
+        self.scrub_tick = 0
         self.figures = ArchiveFigures(self.fold, self.runtime, self.damaged, budget)
         self.merger = _Merger(self, compacted=False)
 
@@ -216,6 +217,7 @@ class Log:
             self.fold.starts[vcid] = offset, 0
             dropped = self.fold.archives.drop_below(vcid, 0, offset)
             self.fold.archive_objects.drop_slices(dropped, self.clock_us)
+            self.fold.changes.note(vcid)
 
     def _new(self):
         return SimpleNamespace(token=next(self.tokens), size_bytes=0)
@@ -252,6 +254,7 @@ class Log:
         fold, tick = self.fold, self.clock_us
         rows = {one.token: ArchiveObject(one.token, 0, 0, one.size_bytes) for one in objects}
         for change in changes:
+            fold.changes.note(change.vcid)
             fold.archive_objects.add_slices(change.slices, rows, tick)
             if isinstance(change, Extension):
                 fold.archives.extend(change)
