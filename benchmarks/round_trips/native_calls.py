@@ -127,6 +127,7 @@ plain(
 )
 plain("StreamingClient.open_channel", lambda it, n: it.client.open_channel("t"))
 plain("StreamingClient.list_channels", lambda it, n: it.client.list_channels())
+plain("StreamingClient.describe_channels", lambda it, n: it.client.describe_channels())
 plain(
     "StreamingClient.alter_channel",
     lambda it, n: it.client.alter_channel(f"c{n}", retention_age_s=3_600),
@@ -141,6 +142,8 @@ plain(
 plain("StreamingClient.broadcast", lambda it, n: it.client.broadcast(["t"], b"a", key=f"k{n}"))
 
 plain("Channel.read_point", lambda it, n: it.channel.partition(n).read_point())
+plain("Channel.last", lambda it, n: it.channel.last(20))
+plain("Channel.is_finished", lambda it, n: it.channel.is_finished())
 plain("Channel.count", lambda it, n: it.channel.count())
 plain("Channel.consume", lambda it, n: read_all(it.channel.consume(end="tail")))
 plain("Channel.consume_batches", lambda it, n: read_all(it.channel.consume_batches(end="tail")))
@@ -175,6 +178,11 @@ on(
     lambda it: it.each(lambda n: it.channel.partition(n).read_point()),
     "Channel.trim",
     lambda it, n, ends: it.channel.partition(n).trim(ends[n]),
+)
+on(
+    lambda it: it.each(lambda n: it.client.create_channel(f"c{n}")),
+    "Channel.finish",
+    lambda it, n, made: made[n].finish(),
 )
 
 

@@ -94,20 +94,25 @@ COUNTS = {
     "StreamingClient.create_channels": (4, 6, 6),
     "StreamingClient.open_channel": (0, 0, 0),
     "StreamingClient.list_channels": (1, 1, 2),
+    "StreamingClient.describe_channels": (4, 4, 6),
     "StreamingClient.alter_channel": (13, 16, 16),
     "StreamingClient.delete_channel": (7, 13, 14),
     "StreamingClient.delete_channels": (9, 15, 18),
     "StreamingClient.broadcast": (12, 13, 15),
     "Channel.read_point": (1, 1, 2),
     "Channel.count": (5, 5, 5),
+    "Channel.last": (5, 7, 5),
+    "Channel.finish": (6, 6, 6),
+    "Channel.is_finished": (1, 1, 2),
     "Channel.consume": (5, 6, 6),
     "Channel.consume_batches": (5, 6, 6),
     "Channel.subscriptions": (2, 4, 4),
     "Channel.lag": (3, 6, 6),
     "Channel.reset_subscription": (4, 8, 9),
     "Channel.delete_subscription": (2, 5, 6),
-    "StreamingClient.replicas": (0, 0, 0),
-    "Channel.replicas": (0, 0, 0),
+    # The lag of a replica without a node is measured.
+    "StreamingClient.replicas": (2, 2, 2),
+    "Channel.replicas": (2, 2, 2),
     "Channel.delete_replica": (10, 12, 12),
     "Channel.describe_queue": (1, 2, 2),
     "Channel.alter_queue": (4, 8, 8),
@@ -149,7 +154,7 @@ COUNTS = {
 WITHOUT_ROW = {
     "StreamingClient.open", "StreamingClient.close", "Consumption.aclose", "BatchConsumption.aclose",
     "Producer.sleep_ms", "SharedSubscription.run", "Channel.to_iceberg",
-    "ChannelReplica.wait_for", "ChannelReplica.close",
+    "ChannelReplica.wait_for", "ChannelReplica.wait_finished", "ChannelReplica.close",
 }  # fmt: skip
 CONCURRENT_CALLS = 8
 
