@@ -103,7 +103,7 @@ class Model(NamedTuple):
         if owner:
             return owner == user
         is_free = is_seen and not names(everyones, "use")
-        return is_free and (owner is None or action not in CHANGES)
+        return is_free and (owner is None or action not in (*CHANGES, Action.DELETE_GROUP))
 
 
 def spelled(principal):
