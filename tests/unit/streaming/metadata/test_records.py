@@ -38,6 +38,7 @@ from woodpecker.streaming.core.records import (
     CheckpointsRecord,
     CoordinatorRecord,
     Counters,
+    ErasureRecord,
     Features,
     KafkaBroker,
     KafkaBrokers,
@@ -111,6 +112,7 @@ SAMPLES = [
     ACCESS_NOTE,
     StampRecord(number=1, token="a"),
     EXPIRY,
+    ErasureRecord(asked=3, done=2, since_us=7),
 ]
 
 
@@ -219,7 +221,7 @@ def test_what_an_earlier_version_wrote_is_read_and_written_alike() -> None:
     """Written by this: ``b"".join(codec.encode(one, nonce=NONCE) for one in SAMPLES)``; a new field with a default may be added."""
     lines = (Path(__file__).parent / "records.v1.jsonl").read_bytes().splitlines(keepends=True)
     # The samples of later records are in tests/compatibility/golden.
-    for line, record in zip(lines, SAMPLES[:-12], strict=True):
+    for line, record in zip(lines, SAMPLES[:-13], strict=True):
         assert codec.decode(line, type(record), where="golden") == record
 
 
