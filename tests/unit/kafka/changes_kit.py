@@ -262,6 +262,8 @@ ATTEMPTS = {"native": {
     "CreateChannel": plain(lambda s: requests.CreateChannel(name=s.new, request=s.new)),
     "ChangeChannel": plain(lambda s: requests.ChangeChannel(name=s.topic, retention_age_s=9**9)),
     "ChangeChannel: partitions": plain(lambda s: requests.ChangeChannel(name=s.topic, partitions=2)),
+    "ChangeChannel: an expiry": plain(lambda s: requests.ChangeChannel(
+        name=s.topic, attributes=(("kafka.woodpecker.expire.after.s", str(9**9)),))),
     "DeleteChannel": plain(lambda s: requests.DeleteChannel(name=s.topic, request=s.name)),
     "FinishChannel": plain(lambda s: FinishChannel(name=s.topic)),
     "AppendControl: trim": trim,
@@ -483,6 +485,8 @@ ATTEMPTS["kafka"] = {
         topics=[topics.GrownTopic(name=s.topic, count=2)], timeout_ms=10_000)),
     "AlterConfigs": plain(alter),
     "IncrementalAlterConfigs": plain(lambda s: change(TOPIC, s.topic, "retention.ms", str(9**12))),
+    "IncrementalAlterConfigs: an expiry": plain(
+        lambda s: change(TOPIC, s.topic, "woodpecker.expire.after.s", str(9**9))),
     "OffsetCommit": of_group(offset_commit),
     "OffsetCommit: a new group": plain(offset_commit),
     "OffsetCommit: a member's": of_member(

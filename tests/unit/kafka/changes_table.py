@@ -31,6 +31,7 @@ def _listed(text):
 NATIVE = {
     "Produce": WRITE, "Broadcast": WRITE, "SendBroadcast": WRITE,
     "CreateChannel": MANAGE, "ChangeChannel": MANAGE, "ChangeChannel: partitions": MANAGE,
+    "ChangeChannel: an expiry": MANAGE,  # with ACLs, it also needs that of DeleteChannel
     "DeleteChannel": MANAGE, "FinishChannel": MANAGE, "AppendControl: trim": MANAGE,
     "PromoteMirror": MANAGE, "RevertMirror": MANAGE,
     "AppendMirrored": ("write manage",), "CommitMirrored": ("read write manage",),
@@ -65,6 +66,7 @@ KAFKA = {
     "AddOffsetsToTxn": WRITE, "WriteTxnMarkers": WRITE,
     "CreateTopics": MANAGE, "Metadata": MANAGE, "DeleteTopics": MANAGE, "DeleteRecords": MANAGE,
     "CreatePartitions": MANAGE, "AlterConfigs": MANAGE, "IncrementalAlterConfigs": MANAGE,
+    "IncrementalAlterConfigs: an expiry": MANAGE,  # with ACLs, it also needs that of DeleteTopics
     "OffsetCommit": THEIRS, "OffsetCommit: a new group": ("read",), "OffsetCommit: a member's": THEIRS,
     "TxnOffsetCommit": ("read write manage", "read write use"),
     "OffsetDelete": THEIRS, "DeleteGroups": THEIRS, "JoinGroup": THEIR_MEMBER, "LeaveGroup": THEIR_MEMBER,

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 
 import pytest
 from tests.unit.kafka.acl_kit import SHA_256, SHA_512, acl, acls, creating, logs_in, upsertion
@@ -10,7 +11,9 @@ from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
 from woodpecker.base.security import passes
 from woodpecker.kafka.api.acls import ANY, creation_of
+from woodpecker.kafka.api.configs import SET, TOPIC
 from woodpecker.kafka.connection.connection import LINGER_S
+from woodpecker.kafka.wire import topics_api as api
 from woodpecker.kafka.wire.acls_api import AclFilter, CreateAclsRequest, DeleteAclsRequest
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.passwords_api import (
@@ -19,6 +22,7 @@ from woodpecker.kafka.wire.passwords_api import (
     PasswordDeletion,
 )
 from woodpecker.streaming.core.access.users import make_grant
+from woodpecker.streaming.core.channels.expiry import EXPIRE_AFTER
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -166,3 +170,38 @@ async def test_a_user_keeps_their_name_from_kafka(name):
         shown = passes.read(passes.header([key], "/path", 1), "/path")
         assert shown.user == name
         assert shown.fits([passes.stored_pass(key)])
+
+
+@pytest.mark.parametrize("is_incremental", [False, True])
+@on_virtual_time
+async def test_an_expiry_needs_the_permission_to_delete(is_incremental):
+    async with secured() as (service, admin, key):
+        await admin.create("t")
+        await admin.ask(creating(acls("ann", "allow alter-configs topic t")))
+        ann = await connect(service, "ann", key)
+
+        async def expire(client, value, **options):
+            kind, resource, one = (
+                (
+                    api.ChangeConfigsRequest,
+                    api.ChangedResource,
+                    partial(api.SettingChange, config_operation=SET),
+                )
+                if is_incremental
+                else (api.AlterConfigsRequest, api.AlteredResource, api.TopicSetting)
+            )
+            configs = [one(name=EXPIRE_AFTER, value=value)]
+            resources = [resource(resource_type=TOPIC, resource_name="t", configs=configs)]
+            (answer,) = (await client.ask(kind(resources=resources, **options))).responses
+            (topic,) = await service.context.topics.find(["t"])
+            return answer.error_code, topic.settings.get(EXPIRE_AFTER)
+
+        refused = Error.TOPIC_AUTHORIZATION_FAILED
+        assert await expire(ann, "600") == (refused, None)
+        assert await expire(ann, "600", validate_only=True) == (refused, None)
+        assert await expire(admin, "600") == (Error.NONE, "600")
+        assert await expire(ann, "60") == (refused, "600")
+        assert await expire(ann, "600") == (Error.NONE, "600")
+        assert await expire(ann, "0") == (Error.NONE, "0")
+        await admin.ask(creating(acls("ann", "allow delete topic t")))
+        assert await expire(ann, "60") == (Error.NONE, "60")

@@ -174,3 +174,36 @@ async def test_a_writer_sees_that_a_channel_with_withheld_settings_is_compacted(
         assert (await ann.open_channel("db")).compaction is not None
         await add("deny write topic db")
         assert (await ann.open_channel("db")).compaction is None
+
+
+@on_virtual_time
+async def test_an_expiry_needs_the_permission_to_delete():
+    async with with_acls("allow alter-configs topic chat; allow alter topic chat") as made:
+        ann, admin, add = made
+        await admin.create_channel("chat", expire_after_s=600)
+        for options in (
+            {"expire_after_s": 60},
+            {"expire_after_s": 60, "partitions": 1},
+            {"attributes": {"kafka.woodpecker.expire.after.s": " 60"}},
+        ):
+            with denied("delete"):
+                await ann.alter_channel("chat", **options)
+        assert (await admin.open_channel("chat")).expire_after_s == 600
+        assert (await ann.alter_channel("chat", expire_after_s=0)).expire_after_s is None
+        await add("allow delete topic chat")
+        assert (await ann.alter_channel("chat", expire_after_s=60)).expire_after_s == 60
+
+
+@pytest.mark.parametrize("order", ["name", "last_message"])
+@on_virtual_time
+async def test_describe_channels_shows_a_user_only_their_channels(order):
+    async with with_acls("allow all topic chat.*; deny all topic chat.b") as (ann, admin, _):
+        for channel in await admin.create_channels(["a", "chat.a", "chat.b", "chat.c", "z"]):
+            async with channel.producer() as producer:
+                await producer.send(b"x")
+        found, after = [], None
+        while page := await ann.describe_channels(order=order, limit=1, after=after):
+            found += [(one.name, one.messages) for one in page]
+            after = page[-1]
+        assert sorted(found) == [("chat.a", 1), ("chat.c", 1)]
+        assert not await ann.describe_channels("z", order=order)

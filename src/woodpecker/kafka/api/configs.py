@@ -51,9 +51,10 @@ from woodpecker.kafka.wire.topics_api import (
     SettingSynonym,
 )
 from woodpecker.streaming.core.access.permissions import Action
-from woodpecker.streaming.core.channels.expiry import EXPIRE_AFTER
+from woodpecker.streaming.core.channels.expiry import EXPIRE_AFTER, is_asked_for
 from woodpecker.streaming.core.channels.modes import MODE, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
+from woodpecker.streaming.core.channels.topic_attributes import PREFIX
 from woodpecker.streaming.core.mirror.source import (
     HAS_BROADCAST_KEYS,
     IS_FINISHED,
@@ -209,6 +210,12 @@ async def _configure(
     changes = _changes(resource, topic.settings)
     topic_settings.check(changes, topic.settings)
     # Tools send the stored values back unchanged.
+    if (after_s := changes.get(EXPIRE_AFTER)) and is_asked_for(((PREFIX + EXPIRE_AFTER, after_s),)):
+        may_delete = permissions_of(context).allow(Action.DELETE, topic.name)
+        if after_s == topic.settings.get(EXPIRE_AFTER) and not may_delete:
+            del changes[EXPIRE_AFTER]  # it must not come back if someone removes it meanwhile
+        else:
+            check(context, Action.DELETE, topic.name)
     if changes.get(MIN_IN_SYNC) != topic.settings.get(MIN_IN_SYNC):
         check_copies(context.has_one_disk, own_mode(topic), min_in_sync=changes.get(MIN_IN_SYNC))
     if MODE in topic.active and changes.get(MODE, "") is None:

@@ -20,6 +20,7 @@ from woodpecker.streaming.core.access.acls import Resource
 from woodpecker.streaming.core.access.grants import Grant, Right
 from woodpecker.streaming.core.access.names import broadcast_prefix, producer_prefix
 from woodpecker.streaming.core.access.permissions import NEEDS, Action
+from woodpecker.streaming.core.channels import expiry
 from woodpecker.streaming.core.channels.modes import asked_mode
 from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX, POLICY, PREFIX
 from woodpecker.streaming.core.channels.topic_policy import policy_of
@@ -172,10 +173,8 @@ async def _ask_as_user(
             return await _list(authorizer, principal, request, ask)
         case requests.CreateChannel():
             return await _create(authorizer, request, ask)
-        case requests.ChangeChannel(name=name, partitions=int(count)):
-            await check(Action.ADD_PARTITIONS, name)
-            if request != requests.ChangeChannel(name=name, partitions=count, vcid=request.vcid):
-                await _check_declared(authorizer, request, ask)
+        case requests.ChangeChannel():
+            await _check_change(authorizer, request, ask)
         case requests.Broadcast():
             await _check_broadcast(authorizer, request, ask)
             return await _of_own_broadcast(principal, request, ask)
@@ -193,6 +192,17 @@ async def _ask_as_user(
         case _:
             await _check_declared(authorizer, request, ask)
     return await ask(await _with_standing(authorizer, principal, request, ask))
+
+
+async def _check_change(authorizer: Authorizer, request: requests.ChangeChannel, ask: Ask) -> None:
+    name, count = request.name, request.partitions
+    if count is not None:
+        await _check(authorizer, Action.ADD_PARTITIONS, name, ask)
+        if request == requests.ChangeChannel(name=name, partitions=count, vcid=request.vcid):
+            return
+    await _check_declared(authorizer, request, ask)
+    if expiry.is_asked_for(request.attributes):
+        await _check(authorizer, Action.DELETE, name, ask)
 
 
 async def _check_declared(authorizer: Authorizer, request: Request[Any], ask: Ask) -> None:

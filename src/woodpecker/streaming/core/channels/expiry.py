@@ -39,6 +39,14 @@ def activated(given: Attributes) -> Attributes:
     return tuple((known | {_MARK: value}).items())
 
 
+def is_asked_for(given: Attributes) -> bool:
+    """Return whether a change sets an expiry, which needs the permission to delete the channel.
+
+    The present expiry does not matter, because it can change between the check and the write.
+    """
+    return bool(_seconds(dict(given).get(_VALUE, "")))
+
+
 def check_partitions(name: str, attributes: Attributes, partitions: int) -> None:
     """Raise Refused (INVALID) if a channel would both expire and have several partitions."""
     if partitions > 1 and expire_after_s(attributes):
