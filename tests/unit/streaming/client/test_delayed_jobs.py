@@ -1,8 +1,10 @@
 """Queues deliver a job with ``deliver_after_s`` no earlier than that, and others meanwhile [C1610]."""
 
 import asyncio
+import gzip
 
 import pytest
+from tests.unit.kafka.service_kit import Record, a_service, pack
 from tests.unit.kafka.test_share_fetch import two_members
 from tests.unit.streaming.client.test_shared import a_channel, a_town, now, worker
 from tests.unit.streaming.client.test_storms import NAMES
@@ -13,6 +15,7 @@ from tests.unit.tools.mirror.kit import a_pair
 
 import woodpecker as wp
 from woodpecker.streaming import Standalone, frames
+from woodpecker.streaming.codec.kafka_compression import crc32c
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.features import DELAYED_JOBS
 from woodpecker.streaming.core.queues import rules
@@ -188,6 +191,23 @@ async def test_a_share_group_waits_for_the_delay():
         assert await a.take(max_wait_ms=0) == []
         await asyncio.sleep(1.1)
         assert await a.take() == [(b"later", 1)]
+
+
+@pytest.mark.parametrize("is_compressed", [False, True])
+@on_virtual_time
+async def test_a_kafka_header_is_a_delay_whatever_the_compression(is_compressed):
+    later = Record(0, 1_000, None, b"later", ((DELIVER_AFTER, b"20"),))
+    data = pack([later, Record(1, 1_000, None, b"now" * 99)], base_offset=0)
+    if is_compressed:
+        body = (1).to_bytes(2) + data[23:61] + gzip.compress(data[61:])
+        data = (
+            data[:8] + (len(body) + 9).to_bytes(4) + data[12:17] + crc32c(body).to_bytes(4) + body
+        )
+        assert DELIVER_AFTER not in data
+    async with a_service() as service:
+        channel = await service.native.create_channel("t")
+        assert (await service.connect().produce("t", data)).error_code == 0
+        assert (await taken(channel, 19), await taken(channel, 2)) == ([b"now" * 99], [b"later"])
 
 
 @on_virtual_time

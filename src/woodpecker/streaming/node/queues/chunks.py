@@ -242,8 +242,9 @@ class Chunk:
 
     @property
     def may_have_delays(self) -> bool:
-        """Whether its parts must be searched. A mirror has native messages in plain Kafka batches."""
-        return self.record_batch is None or _find_delay(self.record_batch) is not None
+        """Whether its parts must be searched. Compression hides the headers of Kafka's records."""
+        batch = self.record_batch
+        return batch is None or bool(read_head(batch).attributes & 7 or _find_delay(batch))
 
     @property
     def unpacked_bytes(self) -> int:
