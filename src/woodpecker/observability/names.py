@@ -316,6 +316,12 @@ class Gauge(Name):
         ("pchannel",),
         "shared subscriptions that deliver nothing new, because too many messages are unfinished",
     )
+    STREAM_QUEUE_COPIES = (
+        "stream_queue_copies_bytes",
+        "bytes",
+        ("pchannel",),
+        "copies that queues keep of redriven messages whose originals are gone",
+    )
     STREAM_CURSOR_LAG = (
         "stream_cursor_lag_entries",
         "entries",

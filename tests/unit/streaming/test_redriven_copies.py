@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from prometheus_client import CollectorRegistry
 from tests.unit.kafka.service_kit import Record, a_service, a_store, pack, service_on
 from tests.unit.kafka.share_kit import EARLIEST, Sharer, configure
 from tests.unit.kafka.test_fetch import delete_records
@@ -12,6 +13,7 @@ from tests.unit.streaming.test_redrive_access import team
 from tests.unit.tools.backup.kit import back_up, restored
 
 import woodpecker as wp
+from woodpecker.observability.prometheus import PrometheusObserver
 from woodpecker.streaming import Redrive
 from woodpecker.streaming.core.queues import copies, dead_letters
 from woodpecker.testing.virtual import on_virtual_time
@@ -213,3 +215,23 @@ async def test_copies_are_bounded_and_none_is_lost_at_the_bound():
         assert len(await drain(jobs)) == 2
         assert await jobs.redrive("resize") == Redrive(messages=1, skipped=1)
         assert [job.offset for job in await drain(jobs)] == [2]
+
+
+@on_virtual_time
+async def test_a_metric_has_the_bytes_of_the_copies_until_their_jobs_are_finished():
+    registry = CollectorRegistry()
+    async with two_members(PrometheusObserver(registry)) as service:
+        jobs = await service.client.create_channel("jobs")
+
+        async def measured():
+            await asyncio.sleep(6)
+            name = "woodpecker_stream_queue_copies_bytes"
+            return registry.get_sample_value(name, {"pchannel": jobs.pchannel})
+
+        await give_up(jobs, wp.Message(bytes(10_000)))
+        await jobs.trim("latest")
+        assert await measured() == 0
+        await jobs.redrive("resize")
+        assert 10_000 + copies.COPY_OVERHEAD_BYTES < await measured() < 12_000
+        await drain(jobs)
+        assert await measured() == 0

@@ -273,7 +273,7 @@ class Counts:
         """Set the gauge of the keys that are remembered for conditional writes."""
         self._observer.gauge(Gauge.STREAM_RECENT_KEYS, count, pchannel=self._pchannel)
 
-    def show_queues(self, messages: Mapping[str, int], at_limit: int) -> None:
+    def show_queues(self, messages: Mapping[str, int], at_limit: int, copies_bytes: int) -> None:
         """Set the gauges of the queues. ``messages`` is by state."""
         gauge, pchannel = self._observer.gauge, self._pchannel
         for state in QUEUE_STATES:
@@ -281,13 +281,14 @@ class Counts:
                 Gauge.STREAM_QUEUE_MESSAGES, messages.get(state, 0), pchannel=pchannel, state=state
             )
         gauge(Gauge.STREAM_QUEUES_AT_LIMIT, at_limit, pchannel=pchannel)
+        gauge(Gauge.STREAM_QUEUE_COPIES, copies_bytes, pchannel=pchannel)
 
     def hide(self) -> None:
         """Flush the counters and set the gauges to zero when the leader stops."""
         self.tell()
         self.show_archive(None, 0)
         self.show_disk(None, 0)
-        self.show_queues({}, 0)
+        self.show_queues({}, 0, 0)
         self.show_sessions(0, 0)
         self.show_credit(0)
         self.show_recent_keys(0)
