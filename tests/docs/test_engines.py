@@ -8,7 +8,7 @@ import runpy
 import shutil
 import sys
 import tempfile
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 
 import pytest
 from tests.docs import pages
@@ -22,6 +22,7 @@ GUIDE, REFERENCE = "docs/guides/database.md", "docs/reference/channel-replicas.m
 SQLITE = "import json, sqlite3\n" + pages.blocks(GUIDE, "python")[1].partition("\nreplica =")[0]
 DUCKDB, USEARCH = pages.blocks(REFERENCE, "python", section="Other engines")
 GIB = 1 << 30
+ACCOUNTS = "create table accounts (name text primary key, money integer)"
 
 
 @pytest.fixture
@@ -120,6 +121,57 @@ async def test_duckdb_saves_nothing_stale_beside_an_older_query(channel, change,
     assert await is_trimmed(channel)
     async with Node(DUCKDB).following(channel) as node:
         assert node.query("from items order by id") == ids
+
+
+@pytest.mark.parametrize(
+    ("block", "statements"),
+    [
+        (SQLITE, ["PRAGMA foreign_keys=on", "/**/ pragma query_only=on", "attach '' as other",
+                  "create temp table b (a)", 'create table "temp".b (a)', "begin"]),
+        (DUCKDB, ["create schema v2; create table v2.b (a int); use v2", "set schema = 'none'",
+                  "attach ':memory:' as other", "create or replace TEMP table b (a int)", "begin"]),
+    ],
+    ids=["sqlite", "duckdb"],
+)  # fmt: skip
+async def test_no_node_runs_what_a_snapshot_would_lack(channel, caplog, block, statements):
+    cascade = " references a on delete cascade" * (block is SQLITE)
+    async with Node(block).following(channel) as running:
+        await running.run("create table a (id int primary key, temp int)")
+        await running.run(f"create table b (a int{cascade}); ", *statements)
+        await running.run("insert into a values (1, 1)", "insert into b values (1)")
+        await running.replica.snapshot()
+        async with Node(block).following(channel) as restarted:
+            await restarted.run("delete from a", "insert into b values (2)")
+            await running.replica.catch_up()
+            for node in (running, restarted):
+                assert node.query("select * from b order by a") == [(1,), (2,)]
+        for sql in statements:
+            assert not running.names["is_saved"](sql)
+            assert repr(sql) in caplog.text
+
+
+async def test_sqlite_takes_changes_after_a_column_is_added(channel):
+    async with Node(SQLITE).following(channel) as node:
+        await node.run(ACCOUNTS, "alter table accounts add column note text")
+        await node.replica.wait_for(await node.producer.send(b'{"ann": 1}'))
+        assert node.query("select * from accounts") == [("ann", 1, None)]
+
+
+def test_sqlite_works_with_the_blocking_api(tmp_path):
+    with (
+        wp.blocking.connect(tmp_path / "store") as store,
+        wp.blocking.streaming.Standalone(store) as service,
+        service.connect() as client,
+    ):
+        channel = client.create_channel("bank")
+        client.broadcast(["bank"], ACCOUNTS.encode(), type="schema", barrier=True)
+        client.broadcast(["bank"], b'{"ann": 1}', barrier=True)
+        for _ in ("applies", "loads"):
+            node = Node(SQLITE)
+            functions = {name: node.names[name] for name in ("apply", "save", "load")}
+            with closing(node.names["db"]), channel.replica(name="state", **functions) as replica:
+                replica.snapshot()
+                assert node.query("select * from accounts") == [("ann", 1)]
 
 
 class FullDisk(io.RawIOBase):
