@@ -196,3 +196,33 @@ async def test_a_node_is_missed_until_another_starts_and_a_stopped_replica_lags(
         assert [need.level for need in needs] == ["notice"] * 3
         assert "closed of rows has no node, and is 51 messages and 5 min behind" in needs[0].text
         assert cluster.now("replica_lag_seconds", "replica")["closed"] > 270
+
+
+@on_virtual_time
+async def test_the_error_of_a_closed_node_is_shown_until_another_starts():
+    async def errors():
+        return [(node.state, node.error) for one in await channel.replicas() for node in one.nodes]
+
+    async def run(error=None, save_error=None):
+        state = Tally()
+        state.error, state.save_error = error, save_error
+        with suppress(ValueError, OSError):
+            async with AsyncExitStack() as stack:
+                replica = await state.open(stack, channel, "state")
+                await replica.wait_for(await producer.send(b"x"))
+                await replica.snapshot()
+
+    async with a_cluster(**SETTINGS) as cluster:
+        channel, env = await cluster.client.create_channel("rows"), cluster.client.environment
+        async with channel.producer() as producer:
+            for text in ("while following", "while opening"):
+                await run(ValueError(text))
+                await asyncio.sleep(100)
+                ((state, error),) = await errors()
+                (need,) = await find_replica_needs(env)
+                assert state == "failed" and text in error and text in need.text
+            await run(save_error=OSError("no room"))
+            assert await errors() == [] and await find_replica_needs(env) == []
+            await run(ValueError("again"))
+            await channel.delete_replica("state", force=True)
+            assert await errors() == []

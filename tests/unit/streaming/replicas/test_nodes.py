@@ -191,7 +191,7 @@ async def test_no_trim_passes_a_node_before_it_follows(slow):
 
 
 @on_virtual_time
-async def test_each_node_reports_its_bookmark_and_its_errors_until_it_is_closed():
+async def test_each_node_reports_its_bookmark_and_its_errors_and_the_last_error_stays():
     class Failing(Pausing):
         def save(self, _):
             raise OSError("no room")
@@ -222,6 +222,9 @@ async def test_each_node_reports_its_bookmark_and_its_errors_until_it_is_closed(
         ]
         with pytest.raises(KeyError):
             await replica.close()
+        (node,) = await nodes(db)
+        assert (node.state, node.error) == ("failed", "KeyError: 'poison'")
+        await asyncio.sleep(3_700)
         assert await nodes(db) == []
 
 

@@ -87,7 +87,7 @@ class ReplicaDescription:
         trim: As the node that saved last was opened with.
         stored_bytes: What its snapshots take in the service's store. Shared parts count once.
         snapshots: Its snapshots, newest first.
-        nodes: Its running nodes, sorted by name.
+        nodes: Its running nodes, and those that lately ended with an error, sorted by name.
         problem: Why the service cannot read it, trim for it or delete its old snapshots, or None.
             It also says if a forced trim has passed all snapshots.
         lag_messages: If no node runs, the number of messages after its newest intact snapshot. It is

@@ -584,7 +584,8 @@ class _Parts:
     def report(self) -> ReplicaReport:
         replica, snapshots = self._replica, self._replica._snapshots
         has_failed = replica._error is not None and replica._phase != CLOSED
-        error = replica._error or replica._snapshot_error
+        # The service keeps the error of a last report, so that must be what ended the replica.
+        error = replica._error or (None if replica._phase == CLOSED else replica._snapshot_error)
         loading, number = ("", 0) if has_failed else snapshots.loading
         return ReplicaReport(
             replica=snapshots.ref,

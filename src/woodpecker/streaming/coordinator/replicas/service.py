@@ -290,7 +290,7 @@ class Replicas:
         added_bytes = size_of(report) - (size_of(before.report) if before else 0)
         if before and is_closed:
             known[key].hear(report, now_ms)
-        elif not is_closed and self._reports_bytes + added_bytes <= REPORTS_BYTES:
+        elif (report.error or not is_closed) and self._reports_bytes + added_bytes <= REPORTS_BYTES:
             self._reports_bytes += added_bytes
             self._nodes_of(topic.vcid, key).hear(report, now_ms)
         # A node that is being seeded has its lease under another name.

@@ -8,11 +8,13 @@ from the next reports whose it is.
 [C1424] A loader may be silent for longer than others only while its connection lasts.
 
 A node that falls silent without closing has vanished, unless another has begun since its last report.
+One that closes with an error is shown as failed for as long as a vanished one is missed.
 """
 
 import math
 from collections import deque
 from collections.abc import Container
+from dataclasses import replace
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.replicas.records import ReplicaRecord, SaveLease
@@ -64,6 +66,7 @@ class Nodes:
     def __init__(self) -> None:
         self.seen: dict[str, Sighting] = {}
         self._vanished: dict[str, tuple[str, float]] = {}  # names and times, oldest first
+        self._failed: dict[str, Sighting] = {}  # closed with an error, oldest first
         self._arrivals_ms = deque[float](maxlen=MOST_NODES)  # of nodes that have replaced none
         self._loads: dict[str, _Lease] = {}
         self._inherited: dict[int, _Lease] = {}
@@ -71,7 +74,7 @@ class Nodes:
         self._save: _Lease | None = None
 
     def __bool__(self) -> bool:
-        return bool(self.seen or self._loads or self._vanished)
+        return bool(self.seen or self._loads or self._vanished or self._failed)
 
     def follow(self, record: ReplicaRecord | None, now_ms: float) -> None:
         """Note the leases of a record, which another coordinator may have granted."""
@@ -94,6 +97,8 @@ class Nodes:
         if report.state == CLOSED:
             self.seen.pop(report.session, None)
             self._vanished.pop(report.session, None)
+            if report.error:
+                self._keep_error(replace(report, state=FAILED), before, now_ms)
         elif before is not None or len(self.seen) < MOST_NODES:
             moved_ms = now_ms
             if before and _progress(before.report) == _progress(report):
@@ -105,14 +110,28 @@ class Nodes:
     def _arrive(self, session: str, now_ms: float) -> None:
         if self._vanished:
             del self._vanished[session if session in self._vanished else next(iter(self._vanished))]
+        elif self._failed:
+            del self._failed[next(iter(self._failed))]
         else:
             self._arrivals_ms.append(now_ms)
 
-    def _miss(self, seen: Sighting, now_ms: float) -> None:
-        successor_ms = next((at_ms for at_ms in self._arrivals_ms if at_ms > seen.heard_ms), None)
+    def _take_successor(self, since_ms: float) -> bool:
+        successor_ms = next((at_ms for at_ms in self._arrivals_ms if at_ms > since_ms), None)
         if successor_ms is not None:
             self._arrivals_ms.remove(successor_ms)
-        elif seen.is_expected:
+        return successor_ms is not None
+
+    def _keep_error(self, report: ReplicaReport, before: Sighting | None, now_ms: float) -> None:
+        if before is None:  # it failed before its first report
+            self._arrive(report.session, now_ms)
+        failed_ms = before.moved_ms if before and before.report.state == FAILED else now_ms
+        if self._take_successor(failed_ms) or (before and not before.is_expected):
+            return
+        if len(self._failed) < MOST_NODES:
+            self._failed[report.session] = Sighting(report, now_ms, failed_ms)
+
+    def _miss(self, seen: Sighting, now_ms: float) -> None:
+        if not self._take_successor(seen.heard_ms) and seen.is_expected:
             self._vanished[seen.report.session] = seen.report.node, now_ms
 
     @property
@@ -123,6 +142,7 @@ class Nodes:
     def dismiss(self) -> None:
         """Miss no node that does not report again, because the replica was deleted."""
         self._vanished.clear()
+        self._failed.clear()
         for seen in self.seen.values():
             seen.is_expected = False
 
@@ -155,7 +175,7 @@ class Nodes:
             for session, lease in self._loads.items()
             if lease.node and session not in self.seen and lease.is_valid(now_ms)
         ]
-        return [*self.seen.values(), *unheard]
+        return [*self.seen.values(), *self._failed.values(), *unheard]
 
     def renew_load(self, report: ReplicaReport, now_ms: float) -> None:
         """Renew a session's lease. One that an earlier coordinator has granted becomes its own."""
@@ -208,6 +228,9 @@ class Nodes:
         for session, (_, since_ms) in list(self._vanished.items()):
             if now_ms - since_ms >= VANISHED_MS:
                 del self._vanished[session]
+        for session, seen in list(self._failed.items()):
+            if now_ms - seen.heard_ms >= VANISHED_MS:
+                del self._failed[session]
         for session, lease in list(self._loads.items()):
             if now_ms - lease.heard_ms >= lease.lasts_ms + LEASE_MS:
                 del self._loads[session]
@@ -215,7 +238,8 @@ class Nodes:
     @property
     def size_bytes(self) -> int:
         """Roughly the memory that the reports take."""
-        reports_bytes = sum(size_of(seen.report) for seen in self.seen.values())
+        kept = (*self.seen.values(), *self._failed.values())
+        reports_bytes = sum(size_of(seen.report) for seen in kept)
         return reports_bytes + REPORT_BYTES * len(self._vanished)
 
     def running(self, now_ms: float) -> list[str]:
