@@ -126,9 +126,9 @@ async def test_promotion_copies_the_last_changes_and_reports_a_late_write():
         await pair.there.alter("t", {"retention.bytes": "1000000"})
         promote = pair.mirrors.promote
 
-        async def write_first(*arguments):
+        async def write_first(*arguments, **options):
             await pair.there.produce("t", batch(b"late"))
-            return await promote(*arguments)
+            return await promote(*arguments, **options)
 
         pair.mirrors.promote = write_first
         with pytest.raises(Conflict, match="t:0 has offsets 3 to 3 only in the source"):

@@ -181,9 +181,9 @@ async def test_consumers_that_assign_their_partitions_may_move_one_by_one():
 
 @on_virtual_time
 async def test_a_commit_during_the_promotion_is_reported():
-    async def commit_first(*arguments):
+    async def commit_first(*arguments, **options):
         await commit(pair.there, "g", "t", 9)
-        return await promote(*arguments)
+        return await promote(*arguments, **options)
 
     async with with_group() as pair:
         await pair.copy()
