@@ -359,7 +359,7 @@ _INTERNAL = (
             "SettingsNote": "kafka defaults splits",
             "AccessNote": "permits denials",
             "ReplicaRecord": "folders stored_bytes",
-            "Fold": "kept uncopied",
+            "Fold": "kept uncopied changes",
         },
         _REBUILT,
     ),
