@@ -454,10 +454,9 @@ def _world(name: str, words: Sequence[str], length: int = 3, **more: Any) -> lis
     ]
 
 
-_WITHOUT_VERDICTS: dict[type, Any] = {
-    **rows._AS_TUPLE,
-    producers.Result: lambda row: structs.astuple(row)[:-1],
-}
+def _without_verdicts(result: producers.Result) -> tuple[Any, ...]:
+    return structs.astuple(result)[:-1]
+
 
 CONDITIONS = cases.Part(
     name="stream-conditions",
@@ -526,7 +525,7 @@ CONDITIONS = cases.Part(
         ),
         cases.Mutant(
             name="a checkpoint drops verdicts",
-            make=partial(RetryModel, 4, [(rows, "_AS_TUPLE", _WITHOUT_VERDICTS)]),
+            make=partial(RetryModel, 4, [(rows, "_result_row", _without_verdicts)]),
         ),
         cases.Mutant(
             name="a conflict is answered before it is durable",
