@@ -43,6 +43,7 @@ def make_certificates(
     client: str = "client",
     authority: str = "woodpecker test authority",
     addresses: Sequence[str] = ("127.0.0.1", "127.0.0.2", "127.0.0.3"),
+    host: str = "localhost",
 ) -> Certificates:
     """Write a new authority and certificates signed by it, good for so many days; below 0: expired.
 
@@ -65,7 +66,9 @@ def make_certificates(
     for owner in ("server", "client"):
         key = ec.generate_private_key(ec.SECP256R1())
         name = f"woodpecker test {owner}" if owner == "server" or client == "client" else client
-        leaf = _leaf(name, ca_name, key, days, addresses).add_extension(issuer, critical=False)
+        leaf = _leaf(name, ca_name, key, days, host, addresses).add_extension(
+            issuer, critical=False
+        )
         signed = leaf.sign(ca_key, hashes.SHA256())
         certificate = signed.public_bytes(serialization.Encoding.PEM)
         (directory / f"{owner}.pem").write_bytes(certificate)
@@ -90,9 +93,10 @@ def _leaf(
     ca_name: x509.Name,
     key: ec.EllipticCurvePrivateKey,
     days: int,
+    host: str,
     addresses: Sequence[str],
 ) -> x509.CertificateBuilder:
-    names = [x509.DNSName("localhost"), *map(x509.IPAddress, map(ipaddress.ip_address, addresses))]
+    names = [x509.DNSName(host), *map(x509.IPAddress, map(ipaddress.ip_address, addresses))]
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     return (
         _builder(_name(name), ca_name, key, days)

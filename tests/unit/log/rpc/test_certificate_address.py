@@ -1,15 +1,14 @@
 """A server warns when its certificate does not list the address that it advertises."""
 
 import pytest
-from cryptography import x509
 from tests.kit.servers.certificates import make_certificates
 
 from woodpecker.base.security import tls
 from woodpecker.base.security.credentials import Access
 
 
-def access_of(directory, *, with_authority=True):
-    made = make_certificates(directory)
+def access_of(directory, *, with_authority=True, **options):
+    made = make_certificates(directory, **options)
     return Access(
         tls_ca=made.ca_file if with_authority else None,
         tls_cert=made.server_certificate_file,
@@ -33,11 +32,8 @@ def test_a_listed_or_unusable_address_gives_no_warning(tmp_path, caplog, host):
     assert not caplog.records
 
 
-def test_a_wildcard_covers_one_label(tmp_path, caplog, monkeypatch):
-    wildcard = x509.DNSName("*.example.com")
-    with monkeypatch.context() as patch:
-        patch.setattr(x509, "DNSName", lambda _: wildcard)
-        access = access_of(tmp_path)
+def test_a_wildcard_covers_one_label(tmp_path, caplog):
+    access = access_of(tmp_path, host="*.example.com")
     tls.warn_if_unlisted(access, "a.example.com:7300")
     assert not caplog.records
     tls.warn_if_unlisted(access, "a.b.example.com:7300")
