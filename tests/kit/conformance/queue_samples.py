@@ -27,6 +27,7 @@ _REPORT = requests.QueueReport(
     workers=6,
     is_at_limit=True,
     suspects=2,
+    copies=1,
     busiest_key=b"k",
 )
 _LOCATED = replace(

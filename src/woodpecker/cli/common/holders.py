@@ -21,10 +21,18 @@ def needed_by(labels: Iterable[str]) -> str:
 
 async def holders_of_deletion(client: StreamingClient, name: str) -> list[str]:
     """Return who needs messages of a channel. One that cannot be read must stay deletable."""
-    from woodpecker.streaming.core.removal import Removal, labels_that_stop
+    from woodpecker.streaming.core.removal import HolderKind, MessageHold, Removal, labels_that_stop
 
+    labels: list[str] = []
     with suppress(WoodpeckerError):
         channel = await client.open_channel(name)
         preview = await channel.trim("latest", dry_run=True, force=True, count_for_s=0)
-        return list(labels_that_stop(Removal.DELETION, preview.behind))
-    return []
+        labels += preview.behind
+        # A trim leaves the copies of redriven jobs, so its preview does not name their queues.
+        for state in await channel.subscriptions():
+            if (queue := state.queue) and (
+                queue.waiting or queue.running or queue.delayed or queue.rejected
+            ):
+                kind = HolderKind.QUEUE if queue.holds_retention else HolderKind.SHARE_GROUP
+                labels.append(MessageHold(kind, state.name).label)
+    return list(labels_that_stop(Removal.DELETION, dict.fromkeys(labels)))

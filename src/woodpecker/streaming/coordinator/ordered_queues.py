@@ -71,5 +71,9 @@ async def _unfinished(
         for partition, queues in zip(partitions, lists, strict=True)
         for queue in queues
         if (queue.waiting or queue.running or queue.delayed)
-        and (below is None or queue.first < below.get((queue.name, partition.vcid), 0))
+        and (
+            below is None
+            or queue.copies
+            or queue.first < below.get((queue.name, partition.vcid), 0)
+        )
     }

@@ -23,6 +23,8 @@ class QueueReport:
         done: the position of the first unfinished message, or else of the end. Only with ``locate``.
         closed: the bounds of the ranges of offsets above ``first`` that are finished or rejected,
             in order. Only with ``locate`` and a name.
+        copies: the waiting, running and delayed jobs whose messages the channel no longer has.
+            They may lie below ``first`` [C1603].
     """
 
     name: str
@@ -48,6 +50,7 @@ class QueueReport:
     closed: Sequence[int] = ()
     suspects: int = 0
     sent_back: int | None = None
+    copies: int = 0
     owner: str = ""
 
 

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class QueueReport(_message.Message):
-    __slots__ = ("name", "ack_wait_ms", "max_deliveries", "dead_letters", "is_ordered", "is_committed", "holds", "first", "end", "waiting", "running", "delayed", "rejected", "dead", "workers", "is_at_limit", "where", "trouble", "done", "closed", "suspects", "busiest_key", "owner", "sent_back")
+    __slots__ = ("name", "ack_wait_ms", "max_deliveries", "dead_letters", "is_ordered", "is_committed", "holds", "first", "end", "waiting", "running", "delayed", "rejected", "dead", "workers", "is_at_limit", "where", "trouble", "done", "closed", "suspects", "busiest_key", "owner", "sent_back", "copies")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ACK_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
@@ -32,6 +32,7 @@ class QueueReport(_message.Message):
     BUSIEST_KEY_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
     SENT_BACK_FIELD_NUMBER: _ClassVar[int]
+    COPIES_FIELD_NUMBER: _ClassVar[int]
     name: str
     ack_wait_ms: int
     max_deliveries: int
@@ -56,7 +57,8 @@ class QueueReport(_message.Message):
     busiest_key: bytes
     owner: str
     sent_back: int
-    def __init__(self, name: _Optional[str] = ..., ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., dead_letters: _Optional[str] = ..., is_ordered: bool = ..., is_committed: bool = ..., holds: bool = ..., first: _Optional[int] = ..., end: _Optional[int] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., rejected: _Optional[int] = ..., dead: _Optional[int] = ..., workers: _Optional[int] = ..., is_at_limit: bool = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., trouble: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., closed: _Optional[_Iterable[int]] = ..., suspects: _Optional[int] = ..., busiest_key: _Optional[bytes] = ..., owner: _Optional[str] = ..., sent_back: _Optional[int] = ...) -> None: ...
+    copies: int
+    def __init__(self, name: _Optional[str] = ..., ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., dead_letters: _Optional[str] = ..., is_ordered: bool = ..., is_committed: bool = ..., holds: bool = ..., first: _Optional[int] = ..., end: _Optional[int] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., rejected: _Optional[int] = ..., dead: _Optional[int] = ..., workers: _Optional[int] = ..., is_at_limit: bool = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., trouble: _Optional[str] = ..., done: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., closed: _Optional[_Iterable[int]] = ..., suspects: _Optional[int] = ..., busiest_key: _Optional[bytes] = ..., owner: _Optional[str] = ..., sent_back: _Optional[int] = ..., copies: _Optional[int] = ...) -> None: ...
 
 class QueueReports(_message.Message):
     __slots__ = ("queues",)

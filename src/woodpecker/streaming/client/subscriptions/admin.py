@@ -4,6 +4,7 @@ import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.waves import in_pool
@@ -95,12 +96,14 @@ class SubscriptionProgress:
         done: Every message below this position is finished.
         is_done: Whether a message at or after ``done`` is finished.
         is_beyond: Whether a message lies after all finished ones. None if none lies after ``done``.
+        copies: The unfinished jobs of a queue whose messages the channel no longer has [C1603].
     """
 
     done: Position
     where: Where
     is_done: Callable[[Message], bool]
     is_beyond: Callable[[Message], bool] | None
+    copies: int = 0
 
 
 def sum_of(lags: Sequence[Lag]) -> Lag:
@@ -178,7 +181,8 @@ class SubscriptionAdmin:
         """Count the backlog of a subscription, stopping after ``count_for_s`` seconds."""
         at = await self.progress(name)
         end = await self.end()
-        return await self.count(start_at(at.done), end, at.where, count_for_s, at.is_done)
+        lag = await self.count(start_at(at.done), end, at.where, count_for_s, at.is_done)
+        return replace(lag, messages=lag.messages + at.copies)
 
     async def progress(self, name: str) -> SubscriptionProgress:
         """Return which messages a subscription has finished."""
@@ -189,6 +193,7 @@ class SubscriptionAdmin:
                 where=queue.where,
                 is_done=_done_in_queue(queue),
                 is_beyond=(lambda one: (one.offset or 0) >= closed[-1]) if closed else None,
+                copies=queue.copies,
             )
         state = await self._seen(name)
         ranges = state.ranges

@@ -190,6 +190,11 @@ def first_needed(row: QueueRow) -> int:
     return merged([(-1, row.first), *finished_ranges(row), *row.redrives.copies])[0][1]
 
 
+def count_open_copies(row: QueueRow) -> int:
+    """Return how many of a queue's copies still need a worker [C1603]."""
+    return sum([not _overlap(row.rejected, first, end) for first, end, _ in row.redrives.copies])
+
+
 def needs_level_12(row: QueueRow) -> bool:
     """Return whether a row has anything that the formats of lower levels lack."""
     return bool(row.redriven or row.delayed or row.redrives != NO_REDRIVES) or any(

@@ -102,7 +102,9 @@ def idle_ms(fold: Fold, vcid: int, unrecorded_ms: int, fork_terms: Iterable[int]
 
 
 def is_held(fold: Fold, vcid: int, limit: Limit) -> bool:
-    """Return whether a holder needs one of a channel's messages [C1420]."""
+    """Return whether a holder needs one of a channel's messages [C1420], or has a copy [C1603]."""
+    if any(row.settings.holds and row.redrives.copies for row in fold.queues.of_channel(vcid)):
+        return True
     offsets = fold.offsets[vcid]
     if offsets.start == offsets.next:
         return False

@@ -10,7 +10,7 @@ from msgspec import structs
 
 from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.queues.spans import merged
-from woodpecker.streaming.core.tables.queues import finished_ranges, first_needed
+from woodpecker.streaming.core.tables.queues import count_open_copies, finished_ranges, first_needed
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -122,7 +122,8 @@ class QueueRequests:
 
     def _report(self, queue: Queue) -> QueueReport:
         found, settings = queue.describe(), queue.settings
-        sent_back = self._leader.sequencer.fold.queues[queue.vcid, queue.name].redrives.sent_back
+        row = self._leader.sequencer.fold.queues[queue.vcid, queue.name]
+        sent_back = row.redrives.sent_back
         return QueueReport(
             name=queue.name,
             ack_wait_ms=settings.ack_wait_ms,
@@ -141,6 +142,7 @@ class QueueRequests:
             rejected=found.rejected,
             dead=found.dead,
             sent_back=sent_back if sent_back >= 0 else None,
+            copies=count_open_copies(row),
             workers=found.workers,
             is_at_limit=found.is_at_limit,
             trouble=self._dead_letters.trouble(queue),
