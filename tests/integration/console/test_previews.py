@@ -7,6 +7,7 @@ import pytest
 from tests.integration.access.access_kit import Secured
 from tests.integration.console.browser_kit import done
 from tests.integration.console.test_managing import GRANTS, create, post, result_of, with_client
+from tests.unit.streaming.test_dead_letters import reject, send, when
 
 
 @pytest.fixture(scope="module")
@@ -135,3 +136,20 @@ def test_a_refused_value_gets_advice_that_works(service):
     ):
         status, found = post(service, "admin", f"/channels/pay.new/create?{query}")
         assert status == 400 and advice in found["error"]["message"], found
+
+
+def test_a_reset_counts_the_copies_of_redriven_jobs_that_it_skips(service):
+    name = service.fresh("pay.copies")
+
+    async def redrive_trimmed(client):
+        channel = await client.create_channel(name)
+        await send(channel, b"a", b"b")
+        await reject(channel, 2, "mail")
+        await when(channel, lambda state: state.dead == 2, "mail")
+        await channel.trim("latest")
+        await channel.redrive("mail")
+
+    with_client(service, redrive_trimmed)
+    for to, effect in (("earliest", "skip 0."), ("latest", "skip 2.")):
+        path = f"/channels/{name}/subscriptions/mail/reset?to={to}"
+        assert effect in preview(service, path)["effect"]

@@ -2,9 +2,10 @@
 
 import asyncio
 
+import pytest
 from tests.unit.kafka.service_kit import a_service
-from tests.unit.streaming.test_dead_letters import drain, send
-from tests.unit.streaming.test_redrive import give_up, keyed
+from tests.unit.streaming.test_dead_letters import drain, send, two_members
+from tests.unit.streaming.test_redrive import give_up, keyed, move_log
 
 from woodpecker.cli.common.holders import holders_of_deletion
 from woodpecker.streaming.coordinator import changing
@@ -64,3 +65,23 @@ async def test_a_growth_waits_for_copies_that_arrive_after_its_first_check(monke
         assert not growth.done()
         assert len(await drain(jobs)) == 2
         assert (await growth).partitions == 2
+
+
+@pytest.mark.parametrize("ordered", [None, "key"])
+@pytest.mark.parametrize("later", [[], [b"c"]])
+@on_virtual_time
+async def test_only_a_reset_to_the_latest_position_drops_copies(ordered, later):
+    async with two_members() as service:
+        jobs = await with_copies(service.client, ordered=ordered)
+        await send(jobs, *keyed(*later))
+        await jobs.reset_subscription("resize", "earliest")
+        assert (await jobs.describe_queue("resize")).waiting == 2 + len(later)
+        await move_log(service, jobs)
+        await jobs.reset_subscription("resize", "earliest")
+        assert [job.payload for job in await drain(jobs)] == [b"a", b"b", *later]
+
+        await give_up(jobs, b"d")
+        await jobs.trim("latest")
+        assert (await jobs.redrive("resize")).messages == 1
+        await jobs.reset_subscription("resize", "latest")
+        assert await drain(jobs) == []

@@ -55,6 +55,8 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
                 part = channel.partition(state.partition)
                 position = await _first_position(part, asked.to)
                 repeats, skips = await _moved_over(backend, part, cursor, position, until_ms)
+                if start == "latest":
+                    skips += (await part._progress(cursor)).copies  # noqa: SLF001  not for users
                 again, skipped = again + repeats, skipped + skips
     effect = _effect(again, skipped)
     if backend.runtime.monotonic_ms() >= until_ms:

@@ -27,6 +27,7 @@ from woodpecker.streaming.core.queues.records import (
     StageCopies,
     StartQueue,
     Turn,
+    in_parts,
 )
 from woodpecker.streaming.core.queues.rules import NO_SEQ, REMEMBERED_LETTERS
 from woodpecker.streaming.core.queues.spans import (
@@ -81,18 +82,19 @@ class QueueTable(PerChannelTable[str, QueueRow]):
 
 
 def started(before: QueueRow | None, record: StartQueue, tick: int) -> QueueRow:
-    """Return the row of a queue that was created or reset."""
+    """Return the row of a queue that was created or reset. A reset keeps the copies [C1603]."""
     if before is None:
         return QueueRow(settings=record.settings, generation=tick, first=record.first)
     # A restore may have put the generation ahead of the ticks.
     generation = max(tick, before.generation + 1)
-    return QueueRow(
+    row = QueueRow(
         settings=record.settings,
         generation=generation,
         first=record.first,
         dead=before.dead,
-        redrives=Redrives(sent_back=before.redrives.sent_back),
+        redrives=Redrives(sent_back=before.redrives.sent_back, copies=before.redrives.copies),
     )
+    return unfinishing(row, merged(before.redrives.copies))
 
 
 def is_current(row: QueueRow, generation: int) -> bool:
@@ -193,6 +195,13 @@ def first_needed(row: QueueRow) -> int:
 def count_open_copies(row: QueueRow) -> int:
     """Return how many of a queue's copies still need a worker [C1603]."""
     return sum([not _overlap(row.rejected, first, end) for first, end, _ in row.redrives.copies])
+
+
+def skipping_copies(channel: int, name: str, row: QueueRow) -> Iterable[QueueProgress]:
+    """Return the records that finish the copies of a queue that has just been reset."""
+    copies = tuple(merged(row.redrives.copies))
+    whole = QueueProgress(channel=channel, name=name, generation=row.generation, finished=copies)
+    return in_parts(whole) if copies else ()
 
 
 def needs_level_12(row: QueueRow) -> bool:

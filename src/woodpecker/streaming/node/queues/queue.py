@@ -31,8 +31,8 @@ from woodpecker.streaming.core.queues.spans import Range, Ranges, merged, overla
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.tables.finishes import Finish
-from woodpecker.streaming.core.tables.queues import first_needed
-from woodpecker.streaming.core.values import Start
+from woodpecker.streaming.core.tables.queues import first_needed, skipping_copies
+from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.queues.chunks import Chunk, Handout, chunk_of_copy
 from woodpecker.streaming.node.queues.dispatch import dispatch
@@ -260,6 +260,7 @@ class Queue:
         """Begin a new generation at ``start``. The workers stay, but lose their locks [C85].
 
         Delays, delivery counts and dead letters that are not yet in their channel are dropped.
+        No position leads back to a copy, so only a reset to the latest one skips copies [C1603].
         """
         self._check()
         leader = self._leader
@@ -269,7 +270,11 @@ class Queue:
         first = max(first, self._offsets[self.vcid].start)
         record = StartQueue(channel=self.vcid, name=self.name, settings=self.settings, first=first)
         leader.write_record(record)
-        old, self.state = self.state, Deliveries(leader.sequencer.fold.queues[self.vcid, self.name])
+        rows, key = leader.sequencer.fold.queues, (self.vcid, self.name)
+        if isinstance(start, Start) and start.form is StartForm.LATEST:
+            for part in skipping_copies(*key, rows[key]):
+                leader.write_record(part)
+        old, self.state = self.state, Deliveries(rows[key])
         self._note_level()
         for number, worker in self._workers.items():
             self.state.attach(number, old.terms[number])
