@@ -292,3 +292,30 @@ async def test_letters_that_an_earlier_release_has_sent_back_are_not_missing():
 
         assert await jobs.redrive("resize") == Redrive(messages=1, skipped=0)
         assert await jobs.redrive("resize") == Redrive(messages=0, skipped=0)
+
+
+async def restore_channel(store, service, path, **channels):
+    source, members = DirectorySource(path), service.native.environment
+    await restore_parts(
+        store, members, source, Parts(channels=channels), lambda *_: None, Choices()
+    )
+
+
+@on_virtual_time
+async def test_letters_that_went_back_after_the_backup_are_missing_in_the_restored_queue(tmp_path):
+    async with a_store() as store, service_on(store) as service:
+        jobs = await service.native.create_channel("jobs")
+        await give_up(jobs, b"a", b"b")
+        await back_up(store, tmp_path)
+        await jobs.redrive("resize")
+        await service.native.delete_channel("jobs")
+        await restore_channel(store, service, tmp_path, jobs="jobs")
+        jobs = await service.native.open_channel("jobs")
+        for _ in range(2):
+            with pytest.raises(wp.NotFound, match="reset the subscription 'redrive@resize@jobs'"):
+                await jobs.redrive("resize")
+
+        failed = await service.native.open_channel("failed")
+        await failed.reset_subscription("redrive@resize@jobs", "earliest")
+        assert await jobs.redrive("resize") == Redrive(messages=2, skipped=0)
+        assert [job.payload for job in await drain(jobs)] == [b"a", b"b"]

@@ -22,7 +22,7 @@ from woodpecker.streaming.core.backup.expiry import AgeLimits
 from woodpecker.streaming.core.backup.history import term_after_restore
 from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.channels.modes import mode_of
-from woodpecker.streaming.core.features import OLDEST_SERVED, SHARED_RESTORES
+from woodpecker.streaming.core.features import OLDEST_SERVED, REOPENED_JOBS, SHARED_RESTORES
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata.features import read_level, require_served_level
@@ -129,6 +129,8 @@ class ChannelRestores:
         fold = rules.fold_after(sources, OLDEST_SERVED, max(len(one.missing) for one in topics))
         for one, vcid in vcids.items():
             one.add_partitions(fold, vcid)
+        if await read_level(self._records) >= REOPENED_JOBS:
+            rules.start_redrive_counts(fold)
         wanted = RestoredLog(
             channel=first.name,
             vcid=vcids[topics[0]],

@@ -149,7 +149,9 @@ class Redriving:
             f"(--dead-letters). If {channel!r} was created again or restored under another name, "
             "older letters belong to the original channel. Without its original, a job may take "
             f"{COPY_MAX_BYTES >> 20} MiB. Process such letters from the dead-letter channel, and "
-            "then redrive with --accept-missing"
+            "then redrive with --accept-missing. If the channel was restored from a backup that "
+            f"is older than a redrive, reset the subscription {self._cursor!r} of the dead-letter "
+            "channel to earliest instead, and the next redrive sends all its letters again"
         )
 
     async def _has_progress(self, part: SubscriptionAdmin) -> bool:

@@ -179,6 +179,18 @@ def add_partition(
             fold.promoted_copies[vcid] = source.promoted_copies[old]
 
 
+def start_redrive_counts(fold: Fold) -> None:
+    """Have the queues count the letters that come back, which needs feature level 12 [C1604].
+
+    The dead-letter channel may have the progress of a redrive that ran after the backup. Without a
+    count, the next redrive would assume that the restored queue has had those letters.
+    """
+    for key, row in list(fold.queues.items()):
+        if row.dead and row.redrives.sent_back < 0:
+            redrives = structs.replace(row.redrives, sent_back=0)
+            fold.queues[key] = structs.replace(row, redrives=redrives)
+
+
 def add_holds(
     fold: Fold, vcid: int, index: int, source: Fold, old: int, replicas: Iterable[tuple[str, int]]
 ) -> None:
