@@ -319,3 +319,26 @@ async def test_letters_that_went_back_after_the_backup_are_missing_in_the_restor
         await failed.reset_subscription("redrive@resize@jobs", "earliest")
         assert await jobs.redrive("resize") == Redrive(messages=2, skipped=0)
         assert [job.payload for job in await drain(jobs)] == [b"a", b"b"]
+
+
+@on_virtual_time
+async def test_a_channel_restored_under_another_name_has_its_own_default_for_letters(
+    tmp_path, caplog
+):
+    async with a_store() as store, service_on(store) as service:
+        jobs = await service.native.create_channel("jobs", partitions=2)
+        await service.native.create_channel("failed")
+        async with jobs.subscribe("resize", shared=True):
+            await reject(jobs, 0, "named", dead_letters="failed")
+        await back_up(store, tmp_path)
+        await restore_channel(store, service, tmp_path, copy="jobs")
+        assert "queue 'named' of 'copy' sends its dead letters to 'failed'" in caplog.text
+        assert "queue 'resize'" not in caplog.text
+
+        copy = await service.native.open_channel("copy")
+        await send(copy, b"a", b"b")
+        await reject(copy, 2)
+        await when(copy, lambda state: state.dead == 2)
+        assert len(await read(service.native, "copy.dead-letters")) == 2
+        assert "jobs.dead-letters" not in await service.native.list_channels()
+        assert (await copy.describe_queue("named")).dead_letters == "failed"

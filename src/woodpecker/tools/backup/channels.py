@@ -3,6 +3,7 @@
 ``channel_logs.py`` writes the log that several of them share.
 """
 
+import logging
 from collections import Counter
 from collections.abc import Container, Sequence
 from contextlib import suppress
@@ -29,6 +30,7 @@ from woodpecker.streaming.core.features import (
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
+from woodpecker.streaming.core.queues.dead_letters import DEFAULT_SUFFIX, NO_CHANNEL
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata.homes import find_homes
@@ -46,6 +48,8 @@ from woodpecker.tools.backup.extracting import BackedUpService
 from woodpecker.tools.backup.problems import Losses
 
 GROUPS_AT_ONCE = 16
+
+_log = logging.getLogger("woodpecker.backup")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,8 +130,20 @@ class ChannelRestore:
         """Restore what needs the messages, and return the names of the groups."""
         await self._replicas.copy(self._env, vcid)
         rules.finish_growth(fold, range(vcid, vcid + self.topic.partitions))
+        if self._name != self.partitions[0].name:
+            self._warn_of_shared_letters(fold, vcid)
         homes, _ = await self._backup.homes()
         return await self._restore_groups(homes, fold, vcid, await self._backup.decided())
+
+    def _warn_of_shared_letters(self, fold: Fold, vcid: int) -> None:
+        for key in fold.queues.keys_of(vcid):
+            target = fold.queues[key].settings.dead_letters
+            if target not in ("", NO_CHANNEL, self._name + DEFAULT_SUFFIX):
+                _log.warning(
+                    "queue %r of %r sends its dead letters to %r, as its original does: "
+                    "`woodpecker subscription alter --dead-letters` changes that",
+                    key[1], self._name, target,
+                )  # fmt: skip
 
     def last_request(self, pchannel: str, vcid: int) -> FinishRestore:
         """Return the request that makes the topic appear."""

@@ -18,6 +18,7 @@ from dataclasses import replace
 
 from msgspec import structs
 
+from woodpecker.log.rules.ids import MAX_NAME_CHARS
 from woodpecker.streaming.core.archive.records import ArchiveObject, Extension, Slice
 from woodpecker.streaming.core.archive.search import log_begins
 from woodpecker.streaming.core.batch_meta import TxnRecords
@@ -31,6 +32,8 @@ from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.mirror.rules import copies_of
 from woodpecker.streaming.core.mirror.source import former_source_of, source_of
 from woodpecker.streaming.core.offsets import Offsets, counted
+from woodpecker.streaming.core.queues.dead_letters import DEFAULT_SUFFIX
+from woodpecker.streaming.core.queues.records import QueueRow
 from woodpecker.streaming.core.records import BroadcastRecord, VchannelRecord, partition_name
 from woodpecker.streaming.core.replicas.records import WHOLE
 from woodpecker.streaming.core.tables.holds import Hold
@@ -164,7 +167,8 @@ def add_partition(
         # The number of partitions may differ from the guard's, so they must agree again [C1239].
         fold.key_guards[vcid] = KeyGuard(index, topic.partitions, fold.next_seq)
     for key in source.queues.keys_of(old):
-        fold.queues.put((vcid, key[1]), source.queues[key])
+        row = _renamed(source.queues[key], source.vchannels[old].topic, topic.name)
+        fold.queues.put((vcid, key[1]), row)
     for key in source.subscriptions.keys_of(old):
         if key[1] not in without:
             fold.subscriptions.put((vcid, key[1]), source.subscriptions[key])
@@ -189,6 +193,14 @@ def start_redrive_counts(fold: Fold) -> None:
         if row.dead and row.redrives.sent_back < 0:
             redrives = structs.replace(row.redrives, sent_back=0)
             fold.queues[key] = structs.replace(row, redrives=redrives)
+
+
+def _renamed(row: QueueRow, old: str, new: str) -> QueueRow:
+    """Return the queue with the new name's default dead-letter channel, if it had the old one's."""
+    target = new + DEFAULT_SUFFIX
+    if row.settings.dead_letters != old + DEFAULT_SUFFIX or len(target) > MAX_NAME_CHARS:
+        return row
+    return structs.replace(row, settings=structs.replace(row.settings, dead_letters=target))
 
 
 def add_holds(
