@@ -68,3 +68,19 @@ async def test_a_mirror_is_finished_by_the_promotion_and_not_by_users():
         await pair.promote()
         await check_finished(here, ["a"])
         assert not await (await pair.target.native.open_channel("t")).is_finished()
+
+
+@on_virtual_time
+async def test_a_conflict_with_a_commit_marker_names_the_boundary_that_works():
+    async with a_cluster() as cluster, native(cluster) as client:
+        kafka, channel = await a_producer(cluster), await client.open_channel("a")
+        await kafka.add("a")
+        assert not await kafka.send("a", b"last")
+        assert not await kafka.end(commit=True)
+        await asyncio.sleep(1)
+        point = await channel.read_point()
+        (last,) = [message async for message in channel.consume(end=point)]
+        with pytest.raises(wp.Conflict, match=r"read_point\(\)"):
+            await channel.finish(unchanged_since=last.position)
+        await channel.finish(unchanged_since=point)
+        await check_finished(channel, ["last"])

@@ -90,7 +90,11 @@ def change_since(
         cause = "it was written to after unchanged_since"
     else:
         return None
-    text = f"channel {name!r} was left as it is, because {cause}: read again, and decide again"
+    text = (
+        f"channel {name!r} was left as it is, because {cause}: read again, and decide again. "
+        "If its last message is from a Kafka transaction, whose commit follows that message, read "
+        "up to a read_point() and pass that"
+    )
     return Refusal(kind=ErrorCode.CONDITION, message=text)
 
 
