@@ -167,11 +167,11 @@ class Story:
         await self.wait()
         return True
 
-    async def repair(self, *, interrupted_after_s=0):
+    async def repair(self, *, interrupted_after_s=0, **options):
         if interrupted_after_s:
             with suppress(TimeoutError):
                 await asyncio.wait_for(repair(self.cluster), interrupted_after_s)
-        findings = await repair(self.cluster)
+        findings = await repair(self.cluster, **options)
         await self.cluster.start()
         return findings
 

@@ -401,7 +401,7 @@ MUTANTS = [
     (an_old_retention, unchecked("_apply")),
     (an_old_retention_without_a_note, (recovering, "_with_retention", lambda topic, _: topic)),
     (a_lost_protection, unchecked("delete")),
-    (a_topic_created_again, unchecked("_begin")),
+    (a_topic_created_again, unchecked("_made")),
     (a_parent_that_frees_space, unchecked("read")),
     (only_an_old_assignment, (stamps.Stamps, "_check_assignment", lambda *_: asyncio.sleep(0))),
     (a_topic_from_an_outage, (stamps.Stamps, "_store_owed", lambda *_: asyncio.sleep(0))),
@@ -440,7 +440,7 @@ def test_a_topic_that_an_earlier_release_has_replaced_gets_a_generated_name():
         await story.restart()
         await story.create("b", 1)
         await story.cluster.kill()
-        await story.repair()
+        await story.repair(accept_loss=True)  # of its settings, whose note is gone
         found = await story.client.open_channel(f"recovered-{vcid}")
         assert [one.payload async for one in found.consume(end="tail")] == list(values.values())
         assert not (await story.repair()).changes

@@ -26,10 +26,11 @@ def put_back(town, snapshot):
     town.witness._pending.clear()
 
 
-async def repair(cluster):
+async def repair(cluster, **options):
     """Do what `woodpecker repair --yes` does, and return its findings."""
     async with cluster.store() as store:
-        findings = await apply_repair(store.environment, await plan_repair(store.environment))
+        plan = await plan_repair(store.environment, **options)
+        findings = await apply_repair(store.environment, plan)
     require(not findings.problems, "a repair leaves problems", findings.problems)
     return findings
 

@@ -444,7 +444,7 @@ async def test_errors_name_the_channel_and_explain_a_start_inside_a_batch():
         await topic.send("Kafka", TEN)
         second = (await topic.messages())[1].position
         await topic.partition.delete_records(5)
-        with pytest.raises(OutOfRange, match=r"first messages of seq \d+ .* reset"):
+        with pytest.raises(OutOfRange, match=r"first messages of seq \d+ .* continue at"):
             await topic.messages(second)
         with pytest.raises(NotFound, match="channel 't' has no subscription 's'"):
             await topic.channel.lag("s")
