@@ -277,3 +277,12 @@ def test_wide_credits_together_fit_into_the_queue_beside_the_others(streams, oth
     assert (own > CREDIT_BYTES) == (streams <= 7 and others_bytes < shared)
     if own > CREDIT_BYTES:
         assert max(own * streams, own + others_bytes) <= (0.7 * 48 + 99) * MIB
+
+
+@pytest.mark.parametrize(
+    ("before", "measured", "proven"),
+    [(16, 28, 16), (28, 11, 11), (50, 52, 50), (0, 150, 117)],
+    ids=["a burst", "a fall", "a steady rate", "a fast start"],
+)
+def test_a_rate_counts_if_it_lasts_or_no_burst_explains_it(before, measured, proven):
+    assert credit.proven_rate(measured, before_bytes_s=before, burst_bytes_s=33) == proven

@@ -27,6 +27,18 @@ def is_busy(unanswered_bytes: int, usual_bytes: int, *, was_busy: bool) -> bool:
     return unanswered_bytes > usual_bytes // (4 if was_busy else 2)
 
 
+def proven_rate(bytes_s: float, *, before_bytes_s: float, burst_bytes_s: float) -> float:
+    """Return how much of a period's rate the log can be trusted to keep up.
+
+    Blocks that share a slow link are acknowledged in bursts, so a period can count bytes that were
+    sent before it began. A rise counts if the period before confirms it, or if no burst explains it.
+
+    Args:
+        burst_bytes_s: what a usual credit, acknowledged at once, adds to the period's rate.
+    """
+    return max(min(bytes_s, before_bytes_s), bytes_s - burst_bytes_s)
+
+
 def shared_bytes(*, queue_bytes: int, borrowed_bytes: int, written_bytes_s: float) -> int:
     """Return what the busy streams of a log may have unanswered together.
 

@@ -3,7 +3,7 @@
 from collections.abc import Hashable
 
 from woodpecker.log.write.group_committer import QueueGrowth
-from woodpecker.streaming.core.write.credit import credit_of, is_busy, shared_bytes
+from woodpecker.streaming.core.write.credit import credit_of, is_busy, proven_rate, shared_bytes
 from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.streaming.node.sequencer import Sequencer
 
@@ -22,6 +22,7 @@ class Credits:
         self._queue_bytes = queue_bytes
         self._extra: dict[Hashable, int] = {}
         self._since_us, self._since_bytes, self._bytes_s = sequencer.settled_us, 0, 0.0
+        self._proven_bytes_s = 0.0
 
     @property
     def extra_bytes(self) -> int:
@@ -42,13 +43,13 @@ class Credits:
         if not (self._growth.is_on and is_busy(unanswered_bytes, usual_bytes, was_busy=was_busy)):
             self.forget(stream)
             return None
-        self._measure(written_bytes)
+        self._measure(written_bytes, usual_bytes)
         self._extra[stream] = 0
         if not (is_slowed or memory.requests.is_short or memory.large_frames.waiting):
             shared = shared_bytes(
                 queue_bytes=self._queue_bytes,
                 borrowed_bytes=self._growth.extra_bytes,
-                written_bytes_s=self._bytes_s,
+                written_bytes_s=self._proven_bytes_s,
             )
             others_bytes = max(0, self._sequencer.queued_bytes - unanswered_bytes)
             credit = credit_of(
@@ -61,8 +62,11 @@ class Credits:
         """Give a stream's share to the others."""
         self._extra.pop(stream, None)
 
-    def _measure(self, written_bytes: int) -> None:
+    def _measure(self, written_bytes: int, usual_bytes: int) -> None:
         now_us = self._sequencer.settled_us
         if (passed_us := now_us - self._since_us) >= MEASURED_US:
-            self._bytes_s = (written_bytes - self._since_bytes) * 1e6 / passed_us
-            self._since_us, self._since_bytes = now_us, written_bytes
+            bytes_s = (written_bytes - self._since_bytes) * 1e6 / passed_us
+            self._proven_bytes_s = proven_rate(
+                bytes_s, before_bytes_s=self._bytes_s, burst_bytes_s=usual_bytes * 1e6 / passed_us
+            )
+            self._since_us, self._since_bytes, self._bytes_s = now_us, written_bytes, bytes_s
