@@ -110,14 +110,13 @@ def _channel(before: Values, after: bytes, key: str) -> bytes | None:
     channel is in a log that is newer than the backup.
     """
     old, now = (decoded(value, codec.VCHANNELS, key) for value in (before[key], after))
-    if now.state is Life.DELETED:
+    # A successor may have fewer partitions, so keeping what it has replaced would keep only a part.
+    if now.state is Life.DELETED or now.vcid != old.vcid:
         return None
-    if now.state is Life.DELETING and now.vcid == old.vcid:
+    if now.state is Life.DELETING:
         return after
     if codec.PCHANNELS.prefix + old.pchannel not in before:
         return None
-    if now.vcid != old.vcid:
-        return None if old.state is Life.DELETED else before[key]
     # The logs may already have deleted messages under the later settings, so those count.
     return encoded(
         replace(
