@@ -174,7 +174,7 @@ def test_a_confirmation_never_reaches_a_successor_with_the_same_name(browser, se
         page.keyboard.press("Enter")
         expect(dialog.get_by_role("alert")).to_contain_text("not what the preview showed")
     # The coordinator refuses it too, so there is no moment between the check and the change.
-    refused = result_of(lambda: service.cli(*words, *["--yes"] * ("delete" in words)))
+    refused = result_of(lambda: service.cli(*words, "--yes"))
     assert "deleted and created again; nothing was changed" in refused.stderr
 
     async def state(client):
