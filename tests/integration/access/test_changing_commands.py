@@ -113,6 +113,7 @@ async def state(service, scene):
             ],
             await offsets(broker, scene["name"]),
             [one.name for one in replicas.replicas],
+            await channel.is_finished(),
         ]
 
 
