@@ -63,7 +63,7 @@ REQUESTS = {
     "kafka": WITH_LOGINS["kafka"],
     "http": WITH_LOGINS["http"] | PUBLIC["http"],
     "journal": {"Append", "Advance", "Fence", "Repair", "Upload", "Read", "Find", "GetObject", "Tell",
-                "Prove", "GetStatus", "ListSegments", "Ping", "Hello"},
+                "Prove", "GetStatus", "ListSegments", "Ping", "Hello", "Scrub"},
     "direct": {"ticket"},
     "loopback": {"connection"},
 }  # fmt: skip
