@@ -5,6 +5,8 @@ from dataclasses import replace
 
 from woodpecker.log.metadata.base import MetadataStore
 from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.core.channels.reconciling import ALIVE
+from woodpecker.streaming.core.channels.tombstones import tombstone_of
 from woodpecker.streaming.core.cluster.election import NOBODY
 from woodpecker.streaming.core.records import (
     Assignment,
@@ -106,13 +108,16 @@ def merged_values(before: Values, after: Values) -> dict[str, bytes]:
 def _channel(before: Values, after: bytes, key: str) -> bytes | None:
     """Return a channel's earlier record with its later settings, unless it was deleted meanwhile.
 
-    In that case its log may already contain the deletion. Returns None if that has ended, or if the
-    channel is in a log that is newer than the backup.
+    In that case its log may already contain the deletion. A channel that was replaced counts as
+    deleted. Returns None to leave a record out, also if its log is newer than the backup.
     """
     old, now = (decoded(value, codec.VCHANNELS, key) for value in (before[key], after))
-    # A successor may have fewer partitions, so keeping what it has replaced would keep only a part.
     if now.state is Life.DELETED or now.vcid != old.vcid:
-        return None
+        # The topic's record may have been read just before the deletion. Only a partition's
+        # tombstone then keeps a restore from taking the other partitions for the whole topic.
+        return (
+            encoded(tombstone_of(old, now.deleted_ms)) if old.topic and old.state in ALIVE else None
+        )
     if now.state is Life.DELETING:
         return after
     if codec.PCHANNELS.prefix + old.pchannel not in before:

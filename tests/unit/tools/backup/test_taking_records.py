@@ -6,6 +6,7 @@ import pytest
 from tests.unit.kafka.service_kit import a_store
 
 from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.core.channels.reconciling import marked_records
 from woodpecker.streaming.core.cluster.election import NOBODY
 from woodpecker.streaming.core.records import (
     Assignment,
@@ -23,7 +24,7 @@ from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools.backup import records as reading
-from woodpecker.tools.backup.records import contents_of, encoded, merged_values, read_values
+from woodpecker.tools.backup.records import all_of, contents_of, encoded, merged_values, read_values
 
 P0 = PchannelRecord(name="p0", log="stream.p0", log_id="0" * 32, term=3)
 OWNER = Owner(node="n1", incarnation="1" * 32, address="here", term=3)
@@ -140,3 +141,14 @@ async def test_all_records_are_read_and_each_child_of_a_split_has_one(page, monk
             await metadata.put(key, value, expect=None)
         found = await read_values(StreamRecords(metadata, store.environment.runtime), {})
     assert found == stored | values({"stream/p/p5001": child})
+
+
+@pytest.mark.parametrize("later", [{"state": Life.DELETED}, {"vcid": 9}])
+def test_a_deletion_between_two_pages_of_records_restores_no_part_of_the_topic(later):
+    topic = replace(CHANNEL, partitions=2)
+    second = replace(CHANNEL, name="t:1", vcid=2, topic="t")
+    before = {"stream/p/p0": P0, "stream/vc/t": topic, "stream/vc/t:1": second}
+    after = before | {"stream/vc/t:1": replace(second, **later)}
+    merged = merged_values(values(before), values(after))
+    records = marked_records(all_of(merged, codec.VCHANNELS), held={}, deleted=())
+    assert [record.name for record in records if record.state is Life.ACTIVE] == []
