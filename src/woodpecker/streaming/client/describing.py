@@ -11,14 +11,14 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.client.deleting import require_level
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.locating import partitions_of
 from woodpecker.streaming.client.read_points import existing_points
 from woodpecker.streaming.core.channels.expiry import expire_after_s
 from woodpecker.streaming.core.channels.protection import is_protected
-from woodpecker.streaming.core.features import FINISHES, needs_level
 from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import ListChannels, Locate, ReadPoint
+from woodpecker.streaming.requests import ListChannels, ReadPoint
 
 Order = Literal["name", "last_message"]
 
@@ -155,9 +155,7 @@ async def first_channels(
     if not isinstance(prefix, str):
         raise InvalidRequest(f"prefix={prefix!r}: give the text with which the names begin")
     # An older leader would seem to say that its channels never had a message.
-    located = await ask_coordinator(env, Locate(names=()), "ask for the feature level")
-    if located.feature_level < FINISHES:
-        raise InvalidRequest(needs_level("describing channels", FINISHES))
+    await require_level(env, "describing channels")
     if order == "name":
         return await _by_name(env, prefix, limit, after[1] if after else "")
     return await _by_last_message(env, prefix, limit, after)

@@ -115,7 +115,7 @@ class Changes:
 
         Raises: Refused: NOT_FOUND, INVALID, EXISTS; UNKNOWN: some of it was done. Unavailable.
         """
-        async with self._turns.setdefault(request.name, asyncio.Lock()):
+        async with self.turn(request.name):
             try:
                 record = await self._cover(await self._apply_or_undo(request))
                 # The default may have changed meanwhile.
@@ -151,7 +151,7 @@ class Changes:
 
         if request.is_single:
             check_name(request.subscription, "subscription")
-        turn = self._turns.setdefault(request.name, asyncio.Lock())
+        turn = self.turn(request.name)
         try:
             async with asyncio.timeout(TURN_WAIT_S):
                 await turn.acquire()
@@ -179,7 +179,7 @@ class Changes:
 
         Raises: Refused: NOT_FOUND, INVALID, CONDITION, LATER; UNKNOWN: it may be finished.
         """
-        async with self._turns.setdefault(request.name, asyncio.Lock()):
+        async with self.turn(request.name):
             record = await self._subject_of(ChangeChannel(name=request.name, vcid=request.vcid))
             order = FinishPartition(
                 pchannel=record.pchannel, vcid=record.vcid,
@@ -246,7 +246,7 @@ class Changes:
 
         Raises: Refused: NOT_FOUND, CONDITION; UNKNOWN: some of it was done. Unavailable.
         """
-        async with self._turns.setdefault(request.name, asyncio.Lock()):
+        async with self.turn(request.name):
             parts = await self._all_partitions(request.name, request.vcid)
             if request.finish:
                 await self._mark_finish(parts[0])
@@ -259,7 +259,7 @@ class Changes:
 
         Raises: Refused: NOT_FOUND, INVALID, CONDITION; UNKNOWN: some of it was done. Unavailable.
         """
-        async with self._turns.setdefault(request.name, asyncio.Lock()):
+        async with self.turn(request.name):
             parts = await self._all_partitions(request.name, request.vcid)
             source = check_revert(parts[0], request)
             is_promoted = source_of(parts[0].attributes) is None
