@@ -165,7 +165,8 @@ def drop_old_versions(path: str, names: Iterable[str]) -> None:
     if numbers := _numbers_among(names):
         if os.path.isfile(plain := path.removesuffix(RECORD_SUFFIX)):
             _remove(plain)
-        for old in numbers[:-1]:  # ascending: see the module's rules
+        # The lowest goes first, so a number comes free only after the one below it has gone.
+        for old in numbers[:-1]:
             _remove(_version_path(path, old))
 
 

@@ -498,7 +498,8 @@ class Channel(ChannelAdmin):
         """Append each committed message to an Iceberg table exactly once, until you cancel the call.
 
         It returns after the last message of a finished channel. The table stores how far it has got,
-        so a later call continues there. ``payload``, ``decode`` and ``schema_registry`` work as in ``to_arrow``.
+        so a later call continues there. ``payload``, ``decode`` and ``schema_registry`` work as in
+        ``to_arrow``.
 
         Args:
             table: A name such as ``"shop.orders"``. The table is created if it is missing.

@@ -58,7 +58,8 @@ class ChannelAdmin(QueueAdmin):
             InvalidRequest: The channel has several partitions or is a mirror, or you lack the
                 permission ``manage``.
             NotFound: The channel was deleted.
-            Unavailable: The service did not answer in time. It is safe to repeat the call.
+            Unavailable: The service is unreachable.
+            OutcomeUnknown: The channel may have been finished. It is safe to repeat the call.
         """
         request = FinishChannel(name=self.name, vcid=self._info.vcid)
         if unchanged_since is not ...:

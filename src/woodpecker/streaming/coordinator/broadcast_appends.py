@@ -171,7 +171,7 @@ class BroadcastAppends:
             except Refused as error:
                 if error.refusal.kind in GONE:
                     return deleted
-                # A leader finishes a channel by itself before it expires, and an order may be late.
+                # The order of a finish can arrive after its call has failed, and so amid a broadcast.
                 if error.refusal.reason == FINISHED and len(batch) == 1:
                     return [BroadcastResult(channel=channel, skipped="the channel was finished")]
                 raise

@@ -61,9 +61,8 @@ class Placing:
         self._snapshot = catalog.snapshot
         self._taken: set[str] = set()  # for channels that are being made
         self._turn = asyncio.Lock()
-        self._newest_ms = (
-            self._runtime.monotonic_ms()
-        )  # when the term began or shared logs were added
+        # When the term began, or shared logs were added.
+        self._newest_ms = self._runtime.monotonic_ms()
 
     async def take(self, wanted: str, mode: str, *, is_own: bool) -> str:
         """Choose the pchannel of a new channel, and count the channel there at once.

@@ -23,8 +23,9 @@
 12     a redrive reopens the originals of dead letters; channels grow under idle ordered queues;
        partitions with conditional writes take only their own keys; compaction follows moved keys;
        subscriptions, queues, groups and replicas have owners; the permissions ``use`` and ``save``;
-       finished channels; the time of the last write, and expiry
-       messages with ``deliver_after_s``, and the timetables of queues
+       finished channels; the time of the last write, and expiry;
+       messages with ``deliver_after_s``, and the timetables of queues; erasure;
+       intents and floors in the catalog's head; restores of several topics into one log
 =====  =======================================================================================
 
 A new store begins at the newest level, and the level is never lowered. This version serves stores from

@@ -61,8 +61,8 @@ class ReadPoint:
     clean_end: Position | None = None  # the tombstones below it have no older values left
     # The same for all partitions together. Only a compacted partition with a cut has it.
     erased_end: Position | None = None
-    # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
     last_message_ms: int = 0  # when the last message arrived, even a removed one; 0 if none has
+    # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
     originals: dict[int, int] = field(default_factory=dict)
     cuts: Sequence[GrowthCut] = ()  # those before ``position``
     counts: MessageCounts | None = None  # only if they were asked for

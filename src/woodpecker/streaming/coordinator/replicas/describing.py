@@ -90,11 +90,11 @@ async def describe(
         [] if nodes else _saved_boundaries(subject, info)
         for subject, info, nodes in zip(subjects, stored, seen, strict=True)
     ]
-    running = (place for nodes in seen for _, own in nodes for place in own)
+    running = (pair for nodes in seen for _, own in nodes for pair in own)
     backlogs = await _measure(owners, chain(running, *stopped))
     for subject, info, nodes, saved in zip(subjects, stored, seen, stopped, strict=True):
         found = [
-            _node(runtime, subject, one, [backlogs.get((at.vcid, place)) for at, place in own])
+            _node(runtime, subject, one, [backlogs.get((at.vcid, end)) for at, end in own])
             for one, own in nodes
         ]
         found.sort(key=lambda node: node.node)
