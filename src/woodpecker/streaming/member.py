@@ -181,6 +181,7 @@ class Member:
             mode_problem=logs.mode_problem,
             journals=logs.journals,
             rules=lambda: self.authorizer.rules,
+            audit=self.authorizer.note_own,
             should_replace=self._should_replace,
             scheduler=lambda: Scheduler() if self.node is None else self.node.scheduler,
         )

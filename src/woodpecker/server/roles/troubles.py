@@ -90,6 +90,4 @@ class Troubles(Collector):
                 self._record(change, "", last.reason)
 
     def _record(self, what: str, name: str, reason: str = "") -> None:
-        authorizer = self._member.authorizer
-        if not authorizer.is_open:
-            authorizer.on_event(Event(who=self._name, what=what, name=name, reason=reason))
+        self._member.authorizer.note_own(Event(who=self._name, what=what, name=name, reason=reason))

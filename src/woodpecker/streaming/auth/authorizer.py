@@ -257,6 +257,11 @@ class Authorizer:
         self._watchers[number] = on_change
         return lambda: self._watchers.pop(number, None) and None
 
+    def note_own(self, event: Event) -> None:
+        """Record in the audit log what the service did or found unasked, unless it is open."""
+        if not self.is_open:
+            self.on_event(event)
+
     def note(self, what: str, name: str = "", *, principal: Principal, refused: str = "") -> None:
         """Record in the audit log what ``principal`` did or was refused.
 

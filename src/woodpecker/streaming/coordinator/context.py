@@ -9,6 +9,7 @@ from woodpecker.base.runtime.scheduler import Scheduler
 from woodpecker.log.rules.membership import NodeRecord as JournalRecord
 from woodpecker.observability.base import Observer
 from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLogs
+from woodpecker.streaming.core.access.events import Event
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -58,6 +59,7 @@ class CoordinatorContext:
         mode_problem: says why the store cannot serve a mode, or returns "".
         journals: reads the records of the LogStore nodes. It raises WoodpeckerError.
         rules: returns the users and quotas as this process last read them.
+        audit: records in the audit trail what the coordinator does unasked.
         scheduler: that of the process, in which large changes take turns with its clients.
     """
 
@@ -79,4 +81,5 @@ class CoordinatorContext:
     mode_problem: ModeProblem = no_problem
     journals: Journals = no_journals
     rules: Callable[[], Rules | None] = Rules
+    audit: Callable[[Event], None] = lambda _: None
     scheduler: Scheduler = field(default_factory=Scheduler)

@@ -17,6 +17,8 @@ from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
+from woodpecker.streaming.core.access.events import Event
+from woodpecker.streaming.core.access.grants import MEMBER
 from woodpecker.streaming.core.channels.expiry import MOST_S, due_after_s, interval_ms
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.refusals import Refused
@@ -46,6 +48,7 @@ class Expiries:
         expire: Callable[[VchannelRecord, int], Awaitable[None]],
     ) -> None:
         self._runtime, self._observer = context.runtime, context.observer
+        self._audit = context.audit
         self._owners = owners
         self._catalog = catalog
         self._expire = expire
@@ -145,6 +148,8 @@ class Expiries:
         else:
             self._observer.count(Counter.STREAM_EXPIRED_CHANNELS)
             _log.info("channel %r has expired after %d idle seconds", record.name, after_s)
+            why = f"it has expired after {after_s} idle seconds"
+            self._audit(Event(who=str(MEMBER), what="delete channel", name=record.name, reason=why))
 
     def _wait(self, log: str, record: VchannelRecord, after_s: int, wait_ms: float) -> None:
         self._waiting.put(record.name, self._runtime.monotonic_ms() + wait_ms)

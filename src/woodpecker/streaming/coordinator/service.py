@@ -41,6 +41,7 @@ from woodpecker.streaming.coordinator.context import (
 )
 from woodpecker.streaming.coordinator.replicas.hidden_log import HiddenLogs
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
+from woodpecker.streaming.core.access.events import Event
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.cluster import clocks, election
 from woodpecker.streaming.core.cluster.reachability import SILENT_MS
@@ -80,6 +81,7 @@ class Coordinator:
         mode_problem: says why the store cannot serve a mode.
         journals: reads the records of the LogStore nodes.
         rules: returns the current quotas, for broadcasts.
+        audit: records in the audit trail what the coordinator does unasked.
         should_replace: returns whether the coordinator of that epoch has asked for a successor.
 
     Attributes:
@@ -103,6 +105,7 @@ class Coordinator:
         mode_problem: ModeProblem = no_problem,
         journals: Journals = no_journals,
         rules: Callable[[], Rules | None] = Rules,
+        audit: Callable[[Event], None] = lambda _: None,
         should_replace: Callable[[int], bool] = lambda _: False,
         scheduler: Callable[[], Scheduler] = Scheduler,
     ) -> None:
@@ -124,6 +127,7 @@ class Coordinator:
         self._mode_problem = mode_problem
         self._journals = journals
         self._rules = rules
+        self._audit = audit
         self._scheduler = scheduler
         self._should_replace = should_replace
         self._refusals = 0  # of the leader's address, in a row
@@ -413,6 +417,7 @@ class Coordinator:
             mode_problem=self._mode_problem,
             journals=self._journals,
             rules=self._rules,
+            audit=self._audit,
             scheduler=self._scheduler(),
         )
         leadership = CoordinatorTerm(context)

@@ -163,10 +163,8 @@ class ChannelAuthorizer:
             return
         match request:
             case requests.GetReadPoint(vcid=vcid):
-                refusal = self.problem(Action.READ, fold, vcid)
-                if refusal is not None and refusal.kind is ErrorCode.DENIED:
-                    # A principal that can see the channel, such as a writer, may ask for its end.
-                    refusal = None
+                # A principal that can see the channel, such as a writer, may ask for its end.
+                refusal = self.problem(Action.SEE, fold, vcid)
             case requests.ListCursors(vcid=0):
                 refusal = self._authorizer.refusal(Action.OPERATE, "", self.principal)
             case requests.AppendControl(kind="vc-trim", vcid=vcid):
