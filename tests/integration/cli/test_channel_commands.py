@@ -132,6 +132,7 @@ def test_channels_are_deleted_by_their_prefix_after_a_question(cli) -> None:
     delete = ("channel", "delete", "--prefix")
     assert "--yes to delete 3 channels (tenant.1, tenant.2," in cli.fails(3, *delete, "tenant.")
     assert "empty prefix" in cli.fails(3, *delete, "", "--yes")
+    assert "no pattern" in cli.fails(3, "channel", "list", "--prefix", "tenant.*")
     assert "excludes NAME" in cli.fails(3, *delete, "tenant.", "tenants", "--yes")
     assert "but not tenant.3" in cli.fails(3, *delete, "tenant.", "--yes")
     cli.ok("channel", "alter", "tenant.3", "--no-protected")

@@ -143,3 +143,22 @@ async def test_a_bad_argument_is_refused_by_name(given):
     async with a_service() as service:
         with pytest.raises(InvalidRequest, match=f"{next(iter(given))}="):
             await service.native.describe_channels(**given)
+
+
+@on_virtual_time
+async def test_a_prefix_with_a_star_is_refused_instead_of_matching_nothing():
+    async with a_service() as service:
+        client = service.native
+        await client.create_channel("chat.1")
+        for call in (client.list_channels, client.describe_channels, client.delete_channels):
+            with pytest.raises(InvalidRequest, match=r"prefix='chat\.\*' is no pattern"):
+                await call(prefix="chat.*")
+        assert await client.list_channels("chat.") == ["chat.1"]
+
+
+@on_virtual_time
+async def test_a_prefix_may_begin_with_an_underscore_as_a_name_may():
+    async with a_service() as service:
+        await service.native.create_channels(["_tmp.1", "_tmp.2", "tmp.3"])
+        assert await service.native.delete_channels(prefix="_tmp.") == ["_tmp.1", "_tmp.2"]
+        assert await service.native.list_channels() == ["tmp.3"]

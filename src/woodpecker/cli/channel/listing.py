@@ -99,8 +99,10 @@ async def all_channels(
     admin: AdminClient, prefix: str = "", limit: int | None = None
 ) -> list[Channel]:
     """Return the records of the channels, without their partitions."""
+    from woodpecker.streaming.client.deleting import check_no_pattern
     from woodpecker.streaming.requests import ListChannels
 
+    check_no_pattern(prefix)
     found: list[Channel] = []
     while True:
         after = found[-1].name if found else ""

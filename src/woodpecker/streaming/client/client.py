@@ -389,9 +389,11 @@ class StreamingClient:
         """Return the sorted names of the channels that start with ``prefix``.
 
         Raises:
+            InvalidRequest: The prefix has a ``*``, which no name has.
             Unavailable: The service is unreachable.
         """
         self._check()
+        deleting.check_no_pattern(prefix)
         names: list[str] = []
         while True:
             request = ListChannels(prefix=prefix, start_after=names[-1] if names else "")

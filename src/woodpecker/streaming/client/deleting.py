@@ -78,7 +78,18 @@ def check_prefix(prefix: str) -> None:
     """Refuse a prefix that would match every channel, or none. Raises: InvalidRequest."""
     if prefix == "":
         raise InvalidRequest("an empty prefix would delete every channel: give a longer one")
-    check_name(prefix, "prefix of a channel")
+    check_no_pattern(prefix)
+    check_name(prefix, "channel")  # the start of a name is a name too
+
+
+def check_no_pattern(prefix: str) -> None:
+    """Refuse the ``*`` of grants and restores, which would match nothing. Raises: InvalidRequest."""
+    if not isinstance(prefix, str):
+        raise InvalidRequest(f"prefix={prefix!r}: give the text with which the names begin")
+    if "*" in prefix:
+        raise InvalidRequest(
+            f"prefix={prefix!r} is no pattern: give the text with which the names begin, without *"
+        )
 
 
 async def _listed(env: Environment, prefix: str, skipped: Container[str]) -> list[Channel]:

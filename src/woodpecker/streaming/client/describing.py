@@ -11,7 +11,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.streaming.client.connection.calls import ask_coordinator
-from woodpecker.streaming.client.deleting import require_level
+from woodpecker.streaming.client.deleting import check_no_pattern, require_level
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.locating import partitions_of
 from woodpecker.streaming.client.read_points import existing_points
@@ -152,8 +152,7 @@ async def first_channels(
             f"limit={limit!r}: give a number from 1 to {MOST_DESCRIBED:,}, and get further "
             "channels with after"
         )
-    if not isinstance(prefix, str):
-        raise InvalidRequest(f"prefix={prefix!r}: give the text with which the names begin")
+    check_no_pattern(prefix)
     # An older leader would seem to say that its channels never had a message.
     await require_level(env, "describing channels")
     if order == "name":
