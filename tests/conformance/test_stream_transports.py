@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import socket
 import typing
+from pathlib import Path
 
 import pytest
 from tests.kit.conformance import stream_samples as samples
@@ -12,6 +13,7 @@ from tests.kit.conformance.stream_transport import StreamTransportSuite
 from tests.kit.requests import requests_of
 from tests.kit.servers.certificates import make_certificates
 
+from woodpecker.base.host.meeting_place import MeetingPlace, socket_for
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.base.security.credentials import Access
 from woodpecker.streaming import frames, work_frames
@@ -19,6 +21,8 @@ from woodpecker.streaming.requests.base import Service
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_server import GrpcServer
+from woodpecker.streaming.transport.local_client import LocalDialer
+from woodpecker.streaming.transport.local_server import LocalServer
 from woodpecker.streaming.transport.memory import MemoryNetwork
 
 
@@ -60,6 +64,35 @@ class GrpcPlace:
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+class LocalPlace:
+    def __init__(self, name):
+        self._paths = (socket_for(f"{name} {number}") for number in itertools.count())
+        self.places = []
+
+    async def serve(self, services, address=None):
+        place = MeetingPlace(Path(address.removeprefix("unix:")) if address else next(self._paths))
+        self.places.append(place)
+        place.enter()
+        server = LocalServer(SystemRuntime(), place.listen(), services)
+        server.address = f"unix:{place.path}"
+        server.start()
+        return server
+
+    def dialer(self):
+        return LocalDialer(SystemRuntime())
+
+    async def nowhere(self):
+        return f"unix:{next(self._paths)}"
+
+
+class TestUnixSocket(StreamTransportSuite):
+    @pytest.fixture
+    def place(self, tmp_path):
+        yield (made := LocalPlace(tmp_path))
+        for place in made.places:
+            place.leave()
 
 
 class TestMemory(StreamTransportSuite):

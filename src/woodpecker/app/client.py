@@ -302,7 +302,13 @@ class _Parts:
             has_rights=self._has_rights,
             default_sealing=marker.sealing,
             has_storage_class=lambda storage: bool(self._settings_of(storage).storage_class),
+            server_of_bucket=self._server_of_bucket,
         )
+
+    def _server_of_bucket(self) -> str:
+        from woodpecker.log.storage.cloud_config import store_address
+
+        return " ".join(store_address(self._settings, os.environ))
 
     async def _open_checked(self) -> tuple[MetadataStore, StoreMarker]:
         """Open the metadata, and check that it is the current metadata of these objects."""

@@ -5,7 +5,7 @@ consumers.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Self
 
 from woodpecker.base.invalid_option import using_option
 from woodpecker.base.runtime.forks import import_grpc
@@ -18,11 +18,13 @@ from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.features import require_served_level
 from woodpecker.streaming.metadata.notes import notes_of
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.ports import LOCAL_SCHEME, Endpoint
 
 if TYPE_CHECKING:
     from woodpecker.log.client import Client
     from woodpecker.observability.levels import Level
     from woodpecker.streaming.transport.grpc_client import GrpcDialer
+    from woodpecker.streaming.transport.local_client import LocalDialer
 
 HOW_TO_GET_GRPC = (
     "the streaming service needs the grpc extra: pip install 'woodpecker-wal[grpc]', or in a clone pip install "
@@ -34,13 +36,14 @@ SCHEME = "grpc://"
 def service_addresses(given: str | Sequence[str]) -> list[str]:
     """Parse a list or comma-separated text of addresses, removing any ``grpc://`` prefix.
 
-    Raises: InvalidRequest: one of them is not ``host:port``.
+    Raises: InvalidRequest: one of them is neither ``host:port`` nor ``unix:PATH``.
     """
     with using_option("addresses", given, "give 'host:port', or a list of such strings"):
         texts = given.split(",") if isinstance(given, str) else given
         addresses = [text.strip().removeprefix(SCHEME) for text in texts]
     for address in addresses:
-        parse_address(address, "address of the streaming service")
+        if not address.startswith(f"{LOCAL_SCHEME}/"):
+            parse_address(address, "address of the streaming service")
     return addresses
 
 
@@ -98,6 +101,57 @@ def access_of(store: Client) -> AccessRecords:
     env = store.environment
     notes = notes_of(env) if env.has_rights else None
     return AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime, notes)
+
+
+class ClientDialer:
+    """Reaches a ``Standalone`` through its Unix socket, and servers through gRPC.
+
+    The ``grpc`` extra is needed only once a server is dialed. See ``make_dialer`` for the errors.
+    """
+
+    def __init__(self, runtime: Runtime, access: Access, keyring: Keyring | None = None) -> None:
+        self._keyring = keyring
+        self._runtime = runtime
+        self._access = access
+        self._local: LocalDialer | None = None
+        self._grpc: GrpcDialer | None = None
+
+    def prepare(self, addresses: Sequence[str]) -> Self:
+        """Raise now what dialing these addresses would raise later."""
+        for address in addresses:
+            self._dialer_for(address)
+        return self
+
+    def can_dial(self, address: str) -> bool:
+        """Return whether all that this address needs is installed and valid."""
+        try:
+            self._dialer_for(address)
+        except InvalidRequest:
+            return False
+        return True
+
+    def endpoint(self, address: str) -> Endpoint:
+        return self._dialer_for(address).endpoint(address)
+
+    async def why_refused(self, address: str, cause: str) -> str:
+        """See ``GrpcDialer.why_refused``."""
+        if self._grpc is None or address.startswith(LOCAL_SCHEME):
+            return ""
+        return await self._grpc.why_refused(address, cause)
+
+    async def close(self) -> None:
+        for dialer in (self._local, self._grpc):
+            if dialer is not None:
+                await dialer.close()
+
+    def _dialer_for(self, address: str) -> LocalDialer | GrpcDialer:
+        if address.startswith(LOCAL_SCHEME):
+            from woodpecker.streaming.transport.local_client import LocalDialer
+
+            self._local = self._local or LocalDialer(self._runtime)
+            return self._local
+        self._grpc = self._grpc or make_dialer(self._runtime, self._access, self._keyring)
+        return self._grpc
 
 
 def make_dialer(

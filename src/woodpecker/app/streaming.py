@@ -19,6 +19,8 @@ from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.base.security.credentials import PathLike, make_access
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
+from woodpecker.streaming.ports import LOCAL_SCHEME, Dialer
+from woodpecker.streaming.transport.local_client import LocalDialer
 
 __all__ = [
     "HOW_TO_GET_GRPC",
@@ -53,7 +55,8 @@ def connect(
 
     Args:
         addresses: The ``host:port`` of one or more members, as a list or joined by commas. Each may
-            start with ``grpc://``. One reachable member is enough.
+            start with ``grpc://``. One reachable member is enough. ``Standalone.address`` works
+            too. It needs no extra package, and gives all rights without any credential.
         timeout_s: How long a call or a message is retried before it fails.
         name: The name that this client shows to the service. The default identifies the program,
             process and host, as in ``billing.py[4711]@web-3``.
@@ -85,7 +88,11 @@ def connect(
     given = service_addresses(addresses)
     name = name or _default_name()
     runtime = runtime or SystemRuntime()
-    dialer = make_dialer(runtime, access, tokens=token if callable(token) else None)
+    dialer: Dialer
+    if len(given) == 1 and given[0].startswith(LOCAL_SCHEME):
+        dialer = LocalDialer(runtime, given[0])
+    else:
+        dialer = make_dialer(runtime, access, tokens=token if callable(token) else None)
     return StreamingClient(dialer, given, timeout_s=timeout_s, name=name, runtime=runtime)
 
 

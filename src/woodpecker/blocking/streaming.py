@@ -109,7 +109,7 @@ def connect(
 
 
 class Standalone(Handle):
-    """The blocking form of ``woodpecker.streaming.Standalone``, a service in this process.
+    """The blocking form of ``woodpecker.streaming.Standalone``, a service in your program.
 
     Args:
         store: An open ``woodpecker.blocking.Client``. You remain responsible for closing it.
@@ -123,6 +123,16 @@ class Standalone(Handle):
         self._has_left = False
 
     @property
+    def address(self) -> str:
+        """The address for ``connect`` in other processes of this user."""
+        return self._inner.address
+
+    @property
+    def host_pid(self) -> int | None:
+        """The id of the process that runs the service, or None while another is taking over."""
+        return self._inner.host_pid
+
+    @property
     def bootstrap_servers(self) -> str:
         """The address for Kafka clients, if the service has a ``kafka_port``."""
         return self._inner.bootstrap_servers
@@ -130,7 +140,8 @@ class Standalone(Handle):
     def connect(
         self, *, timeout_s: float = client_module.TIMEOUT_S, name: str = ""
     ) -> StreamingClient:
-        """Return a client of this service. Close it before the service stops."""
+        """Return a client of this service. Close it before you leave the service."""
+        self._inner.require_running()
 
         async def make() -> client_module.StreamingClient:
             return self._inner.connect(timeout_s=timeout_s, name=name)

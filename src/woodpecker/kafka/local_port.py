@@ -40,7 +40,7 @@ class LocalPort:
             )
         if not is_installed():
             raise InvalidRequest(HOW_TO_GET)
-        self.port = self._wanted_port = port
+        self.port = port
         self.advertised_port: int | None = None
         # Waiting for more group members pays off only when many machines start together.
         self.settings = BrokerSettings(first_wait_ms=0)
@@ -51,8 +51,8 @@ class LocalPort:
         """The ``bootstrap.servers`` value for clients."""
         return f"{HOST}:{self.advertised_port or self.port}"
 
-    async def listen(self, client: StreamingClient) -> None:
-        """Bind the port. ``client`` reaches the service, and is closed with the port.
+    async def listen(self, client: StreamingClient, port: int) -> None:
+        """Bind ``port``. ``client`` reaches the service, and is closed with the port.
 
         Raises: Unavailable: the port is in use.
         """
@@ -61,10 +61,10 @@ class LocalPort:
         self._server = KafkaServer(client.environment.runtime)
         self._parts.push_async_callback(self._server.close)
         try:
-            (bound,) = await self._server.listen([Listener(host=HOST, port=self._wanted_port)])
+            (bound,) = await self._server.listen([Listener(host=HOST, port=port)])
         except Unavailable as error:
             raise Unavailable(
-                f"cannot listen for Kafka on {HOST}:{self._wanted_port}: choose another "
+                f"cannot listen for Kafka on {HOST}:{port}: choose another "
                 f"kafka_port, or 0 for any free port ({error.__cause__})"
             ) from error.__cause__
         self.port = bound.port

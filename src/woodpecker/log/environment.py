@@ -60,6 +60,8 @@ class Environment(Stores):
     read_only: bool = False
     # Whether long-lived objects get a class of their own in a storage of ``Manifest.storages``.
     has_storage_class: Callable[[str], bool] = lambda _: False
+    # What tells its bucket from those of the same name on other servers.
+    server_of_bucket: Callable[[], str] = lambda: ""
     default_sealing: str = "auto"  # "rewrite" while older versions may be using the store [L36]
     is_closed: bool = False
     is_known_whole: bool = False

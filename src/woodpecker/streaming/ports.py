@@ -12,8 +12,10 @@ from typing import Protocol, runtime_checkable
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.requests import Request
 
+LOCAL_SCHEME = "unix:"  # the path of a ``Standalone``'s socket follows it in an address
+
 CONNECTION: ContextVar[str] = ContextVar("connection", default="")
-"""Names the gRPC connection on which the current request arrived, or is ""."""
+"""Names the connection on which the current request arrived, or is ""."""
 
 
 class Stream[Out, In](Protocol):
@@ -129,6 +131,15 @@ class Dialer(Protocol):
 
     async def close(self) -> None:
         """Cut everything."""
+
+
+@runtime_checkable
+class DependentDialer(Protocol):
+    """A ``Dialer`` that knows which process it depends on."""
+
+    @property
+    def obstacle(self) -> str:
+        """What an error should add if the service has not answered in time, or ""."""
 
 
 class HandlerServer(Protocol):

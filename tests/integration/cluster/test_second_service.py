@@ -7,6 +7,8 @@ import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack
+from pathlib import Path
+from unittest import mock
 
 import pytest
 from tests.integration.streaming_kit import payloads
@@ -14,6 +16,7 @@ from tests.kit.servers.etcd import EtcdCluster
 from tests.processes import running
 
 import woodpecker as wp
+from woodpecker.base.host import meeting_place
 from woodpecker.base.host.programs import HOW_TO_GET_ETCD, find_etcd
 from woodpecker.streaming import Standalone
 
@@ -61,7 +64,12 @@ def send(process, payload):
 
 
 async def is_refused(store):
-    with pytest.raises(wp.Conflict, match="Standalone service is already running"):
+    """The newcomer has a /tmp of its own, as in another container, so it cannot share."""
+    with (
+        tempfile.TemporaryDirectory(dir="/tmp") as root,
+        mock.patch.object(meeting_place, "ROOT", Path(root)),
+        pytest.raises(wp.Conflict, match=r"Standalone service is already running.*woodpecker up"),
+    ):
         await Standalone(store).__aenter__()
 
 

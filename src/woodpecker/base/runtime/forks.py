@@ -20,6 +20,7 @@ import atexit
 import ctypes
 import logging
 import os
+import socket
 import sys
 import threading
 import weakref
@@ -59,6 +60,7 @@ _found: set[Library] = set()  # loaded already when Woodpecker asked for it
 _may_crash_children: set[Library] = set()  # the next fork warns of it
 _in_use: dict[Library, ModuleType] = {}
 _loading = threading.Lock()
+_withheld: weakref.WeakSet[socket.socket] = weakref.WeakSet()
 _handles: weakref.WeakSet[Handle] = weakref.WeakSet()
 # The key is the object's id, because obstore's stores compare by value.
 _kept: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
@@ -67,6 +69,21 @@ _kept: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
 def refuse_after_fork(handle: Handle) -> None:
     """Have ``handle.on_fork()`` called in any child process forked from this one."""
     _handles.add(handle)
+
+
+def withhold_from_children(sock: socket.socket) -> None:
+    """Close a socket in any forked child, so that its peers notice when this process dies."""
+    _withheld.add(sock)
+
+
+def _close_withheld() -> None:
+    """Put /dev/null in each socket's place, because its owners may still close the descriptor."""
+    if descriptors := [fd for sock in _withheld if (fd := sock.fileno()) >= 0]:
+        null = os.open(os.devnull, os.O_RDWR)
+        for fd in descriptors:
+            os.dup2(null, fd, inheritable=False)
+        os.close(null)
+    _withheld.clear()
 
 
 def keep_after_fork[T](native: T) -> T:
@@ -216,6 +233,7 @@ def _in_child() -> None:
     _loading = threading.Lock()
     _inherited.update(_used)
     _never_free_kept()
+    _close_withheld()
     for handle in list(_handles):
         handle.on_fork()
     _handles.clear()

@@ -250,7 +250,7 @@ async def _ask_service(
 
         async def ask(record: NodeRecord) -> dict[str, Any]:
             facts = await stream_nodes.facts_of(record, dialer)
-            if dialer is not None and facts["answers"]:
+            if facts["answers"]:
                 proofs.append(scope.task(prove(dialer, record), f"prove {record.node}"))
             return facts
 

@@ -2,7 +2,7 @@
 
 import sys
 
-from woodpecker.app.dialing import make_dialer
+from woodpecker.app.dialing import ClientDialer
 from woodpecker.base.security.credentials import Access
 from woodpecker.cli.common.stream_session import access_from_store
 from woodpecker.errors import InvalidRequest, WoodpeckerError
@@ -30,7 +30,7 @@ async def check_standbys(client: Client, access: Access) -> None:
     if not leader or await find_level(records) >= LEVEL:
         return
     try:
-        dialer = make_dialer(env.runtime, await access_from_store(client, access))
+        dialer = ClientDialer(env.runtime, await access_from_store(client, access))
         proven = ProvenDialer(dialer, records.store, env.runtime, "")
         try:
             older = await ReachabilityProbe(records, proven, "").older_standbys(leader)

@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Container, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +13,7 @@ from woodpecker.streaming.core.cluster.node_state import node_state
 from woodpecker.streaming.core.cluster.workers import following_member
 
 if TYPE_CHECKING:
+    from woodpecker.app.dialing import ClientDialer
     from woodpecker.base.security.credentials import Access
     from woodpecker.cli.common.session import Session
     from woodpecker.log.client import Client
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.frames import NodeStatus
     from woodpecker.streaming.requests import NodeInfo
-    from woodpecker.streaming.transport.grpc_client import GrpcDialer
 
 ROLE = "streaming"
 ANSWER_TIMEOUT_S = 2.0
@@ -75,8 +75,6 @@ async def facts(session: Session, client: Client, found: list[NodeRecord]) -> li
         return []
     async with dialing(await access_from_store(client, session.access)) as dialer:
         known = await asyncio.gather(*(facts_of(record, dialer) for record in found))
-        if dialer is None:
-            return known
         answering = [member["address"] for member in known if member["answers"]]
         others = await of_other_stores(dialer, client.environment.catalog.store, answering)
         return await without_strangers(found, known, others)
@@ -93,24 +91,24 @@ async def without_strangers(
 
 
 @asynccontextmanager
-async def dialing(access: Access) -> AsyncIterator[GrpcDialer | None]:
-    """Open a dialer, or give None if the extra is not installed, so that nobody can be asked."""
-    from woodpecker.app.dialing import make_dialer
+async def dialing(access: Access) -> AsyncIterator[ClientDialer]:
+    """Open a dialer, and load gRPC if it is installed."""
+    from woodpecker.app.dialing import ClientDialer
     from woodpecker.base.runtime.runtime import SystemRuntime
 
-    dialer = None
-    with suppress(InvalidRequest):
-        dialer = make_dialer(SystemRuntime(), access)
+    dialer = ClientDialer(SystemRuntime(), access)
+    dialer.can_dial("")
     try:
         yield dialer
     finally:
-        if dialer is not None:
-            await dialer.close()
+        await dialer.close()
 
 
-async def facts_of(record: NodeRecord, dialer: GrpcDialer | None) -> dict[str, Any]:
+async def facts_of(record: NodeRecord, dialer: ClientDialer | None) -> dict[str, Any]:
     """Ask one node, without checking that it has this store."""
     status, refusal = None, ""
+    if dialer is not None and not dialer.can_dial(record.address):
+        dialer = None
     if dialer is not None and record.is_up:
         status, refusal = await _status(record, dialer)
     answers = status is not None and status.incarnation == record.incarnation
@@ -141,7 +139,7 @@ def held(pchannels: list[dict[str, Any]]) -> int:
     return sum(pchannel["state"] in HOLDING for pchannel in pchannels)
 
 
-async def _status(record: NodeRecord, dialer: GrpcDialer) -> tuple[NodeStatus | None, str]:
+async def _status(record: NodeRecord, dialer: ClientDialer) -> tuple[NodeStatus | None, str]:
     """Return what the node says of itself, or else why it refuses this client, if it does."""
     from woodpecker.streaming.core.refusals import ErrorCode, Refused
     from woodpecker.streaming.frames import WatchStatus

@@ -102,13 +102,14 @@ class _Service:
 
     async def connect(self, timeout_s: float = 10.0) -> StreamingClient:
         """Raises: Unavailable: none is on record."""
-        from woodpecker.app.streaming import addresses_of, make_dialer
+        from woodpecker.app.dialing import ClientDialer, addresses_of
         from woodpecker.base.runtime.runtime import SystemRuntime
         from woodpecker.cli.common.stream_session import access_from_store
         from woodpecker.streaming.client.client import StreamingClient
 
-        dialer = make_dialer(SystemRuntime(), await access_from_store(self._store, self._access))
+        access = await access_from_store(self._store, self._access)
         addresses = await addresses_of(self._store)
+        dialer = ClientDialer(SystemRuntime(), access).prepare(addresses)
         return StreamingClient(
             dialer, addresses, timeout_s=timeout_s, name="console", inspects=True
         )

@@ -72,7 +72,7 @@ async def _logins(session: Session) -> Sequence[Login | TokenLogin]:
 
 async def _on_record(session: Session) -> list[tuple[str, int]]:
     """Raises: Unavailable: Kafka's clients were never served. InvalidRequest: the store is a copy."""
-    from woodpecker.app.streaming import kafka_addresses, make_dialer
+    from woodpecker.app.dialing import ClientDialer, kafka_addresses
     from woodpecker.cli.common.stream_session import way_from_store
     from woodpecker.errors import Unavailable
     from woodpecker.streaming.store_proof import of_other_stores
@@ -83,7 +83,7 @@ async def _on_record(session: Session) -> list[tuple[str, int]]:
         if members:
             # A copy of a store names the original's members, even once it has members of its own.
             _, access = await way_from_store(store, session.access)
-            dialer = make_dialer(env.runtime, access)
+            dialer = ClientDialer(env.runtime, access)
             try:
                 for address in await of_other_stores(dialer, env.catalog.store, members):
                     del members[address]

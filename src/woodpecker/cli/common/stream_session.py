@@ -76,11 +76,11 @@ async def work_with_admin[T](
     is_named: bool = False,
 ) -> T:
     """The same within an event loop, the addresses being known; ``is_named``: from who types, not from a store."""
-    from woodpecker.app.dialing import make_dialer
+    from woodpecker.app.dialing import ClientDialer
     from woodpecker.base.runtime.runtime import SystemRuntime
 
     runtime = SystemRuntime()
-    dialer = make_dialer(runtime, access)
+    dialer = ClientDialer(runtime, access).prepare(addresses)
     try:
         from woodpecker.streaming.client.cluster.admin import AdminClient
 
@@ -150,12 +150,12 @@ async def way_to_service(session: Session) -> tuple[list[str], Access]:
 
 async def _check_same_service(session: Session, addresses: list[str]) -> None:
     """A command that names one store must not act on the service of another. Raises: InvalidRequest."""
-    from woodpecker.app.dialing import addresses_of, make_dialer
+    from woodpecker.app.dialing import ClientDialer, addresses_of
     from woodpecker.base.runtime.runtime import SystemRuntime
     from woodpecker.errors import InvalidRequest, Unavailable
     from woodpecker.streaming.store_proof import LONGEST_PROOF_MS, refuse_copy
 
-    dialer = make_dialer(SystemRuntime(), session.access)
+    dialer = ClientDialer(SystemRuntime(), session.access).prepare(addresses)
     try:
         async with session.connect(reads=True) as store:
             records = store.environment.catalog.store
@@ -173,11 +173,11 @@ async def _check_same_service(session: Session, addresses: list[str]) -> None:
 
 async def way_from_store(store: Client, access: Access) -> tuple[list[str], Access]:
     """By its records. Raises: Unavailable: nobody is on record. InvalidRequest: the store is a copy."""
-    from woodpecker.app.dialing import addresses_of, make_dialer
+    from woodpecker.app.dialing import ClientDialer, addresses_of
     from woodpecker.streaming.store_proof import refuse_copy
 
     addresses, access = await addresses_of(store), await access_from_store(store, access)
-    dialer = make_dialer(store.environment.runtime, access)
+    dialer = ClientDialer(store.environment.runtime, access).prepare(addresses)
     try:
         await refuse_copy(dialer, store.environment.catalog.store, addresses)
     finally:

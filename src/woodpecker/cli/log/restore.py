@@ -174,7 +174,7 @@ async def _restore_parts(
 @asynccontextmanager
 async def _as_member(session: Session, store: Client) -> AsyncIterator[Service]:
     """Connect to the store's service with its own secret, because no user may adopt a log."""
-    from woodpecker.app.dialing import addresses_of, make_dialer, service_addresses
+    from woodpecker.app.dialing import ClientDialer, addresses_of, service_addresses
     from woodpecker.cli.common.stream_session import access_from_store
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.store_proof import refuse_copy
@@ -184,7 +184,7 @@ async def _as_member(session: Session, store: Client) -> AsyncIterator[Service]:
     access = await access_from_store(
         store, replace(session.access, key="", token="", token_file=None)
     )
-    dialer = make_dialer(env.runtime, access)
+    dialer = ClientDialer(env.runtime, access).prepare(addresses)
     try:
         await refuse_copy(dialer, env.catalog.store, addresses)
         async with StreamingClient(dialer, addresses, runtime=env.runtime) as client:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from woodpecker.base.runtime.forks import withhold_from_children
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Kind, Scheduler
 from woodpecker.base.runtime.scope import Scope
@@ -79,6 +80,8 @@ class Acceptor:
             for sock in sockets:
                 sock.close()
             raise
+        for sock in sockets:
+            withhold_from_children(sock)
         self._names |= dict.fromkeys(sockets, name)
         return int(sockets[0].getsockname()[1])
 
@@ -182,6 +185,7 @@ class Acceptor:
             self._line_up()
 
     async def _attach(self, sock: socket.socket, name: str) -> None:
+        withhold_from_children(sock)
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             loop = asyncio.get_running_loop()

@@ -4,7 +4,7 @@ import ssl
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from woodpecker.app.streaming import access_of, kafka_addresses, make_dialer
+from woodpecker.app.dialing import ClientDialer, access_of, kafka_addresses
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.security.keyring import Keyring
 from woodpecker.base.security.tls import client_context
@@ -46,7 +46,7 @@ async def brokers_of(backend: Backend) -> Brokers | None:
     keyring.keep((await access_of(store).load()).secrets)
 
     async def look_for_others() -> set[str]:
-        dialer = make_dialer(backend.runtime, backend.view.access, keyring)
+        dialer = ClientDialer(backend.runtime, backend.view.access, keyring)
         try:
             return await of_other_stores(dialer, store.environment.catalog.store, members)
         finally:

@@ -16,6 +16,7 @@ from woodpecker.server.findings.attention import PROBLEM, open_to_all
 from woodpecker.server.findings.need import Need
 from woodpecker.streaming.client.cluster.admin import AdminClient
 from woodpecker.streaming.codec.records import KAFKA_BROKERS
+from woodpecker.streaming.metadata.sole_service import is_embedded
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import ListChannels
 
@@ -40,7 +41,9 @@ async def open_ports(client: Client, access: Access, members: Mapping[str, str])
 async def _open_at(access: Access, addresses: Sequence[str]) -> str:
     """Return an address at which other machines get in without a login, or ""."""
     remote = [
-        address for address in addresses if not is_loopback(parse_address(address, "address")[0])
+        address
+        for address in addresses
+        if not is_embedded(address) and not is_loopback(parse_address(address, "address")[0])
     ]
     if not remote:
         return ""
@@ -77,6 +80,8 @@ async def _kafka_without_certificates(
     tls = await asyncio.to_thread(client_context, stranger)
 
     async def open_address(member: str, host: str, port: int) -> str:
+        if is_embedded(member):  # It has no TLS, and serves only this machine.
+            return ""
         with suppress(WoodpeckerError, TimeoutError):
             async with asyncio.timeout(TRY_S), KafkaClient(host, port, tls=tls) as broker:
                 await broker.ask(MetadataRequest(topics=[]))

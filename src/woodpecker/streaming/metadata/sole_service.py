@@ -20,9 +20,10 @@ from woodpecker.streaming.core.cluster import election
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.metadata.node_session import forget_node, forget_workers
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
+from woodpecker.streaming.ports import LOCAL_SCHEME
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
-NAME = "standalone"  # of its node, and also the address of one that has no port
+NAME = "standalone"  # of its node, and also the address of one that has no port or socket
 LOOK_MS = 250.0
 LEASE_SLACK_MS = 2_000.0  # etcd ends a lease a little later than it is due
 
@@ -106,7 +107,7 @@ class SoleService:
             return
         if stopped is None or not stopped.is_up or record.address != stopped.address:
             # A service with a port can work with other coordinators, and probes them itself.
-            if self._address != NAME:
+            if not is_embedded(self._address):
                 return
             patience_ms = max(self._patience_ms, DEFAULTS.session_ttl_ms, record.ttl_ms / 2)
             if await self._has_heartbeat(
@@ -153,15 +154,21 @@ class SoleService:
 
     def _in_use(self, address: str) -> Conflict:
         url = self._records.store.url
-        if address == NAME:
+        if is_embedded(address):
             return Conflict(
-                f"a Standalone service is already running on {url}: stop it first. To share the "
-                "store between programs, run one `woodpecker up` and connect them to it"
+                f"a Standalone service is already running on {url}, and this process cannot share "
+                "it. That needs a directory or bucket, the same machine, user and /tmp, and a release after 0.7.0. Stop "
+                "it first, or run one `woodpecker up` and connect all programs to it"
             )
         return Conflict(
             f"a server is already running on {url}: connect to it at {address}, or stop it first. "
             "To run several members on one store, start each with --advertise"
         )
+
+
+def is_embedded(address: str) -> bool:
+    """Return whether this is the address of a ``Standalone``, and not of a server."""
+    return address == NAME or address.startswith(LOCAL_SCHEME)
 
 
 async def forget_if_stopped(records: StreamRecords) -> None:

@@ -4,6 +4,8 @@ Both may be repeated. They are refused with LATER while a quota's rate is used u
 channel was deleted, and with NOT_FOUND if the replica was.
 """
 
+from typing import TYPE_CHECKING
+
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.requests.base import Request, Service, declare
@@ -15,6 +17,12 @@ class PartStored:
     """It is stored, unless ``no_room`` says why a disk cannot take the snapshot."""
 
     no_room: str = ""
+
+
+if TYPE_CHECKING:
+    Bytes = bytes | memoryview
+else:
+    Bytes = bytes  # msgspec decodes no union of the two
 
 
 @declare(Service.HANDLER, needs=Action.MANAGE_REPLICAS, channel="replica.channel")
@@ -33,7 +41,7 @@ class PutPart(Request[PartStored]):
     part: str
     left_bytes: int = 0
     whole_bytes: int = 0
-    data: bytes | memoryview = b""
+    data: Bytes = b""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +49,7 @@ class PartData:
     """The bytes, which are fewer at the object's end."""
 
     is_missing: bool = False
-    data: bytes | memoryview = b""
+    data: Bytes = b""
 
 
 @declare(Service.HANDLER, needs=Action.READ, channel="replica.channel")

@@ -31,10 +31,10 @@ from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Locate, Request
 from woodpecker.streaming.requests.parts import PutPart
 from woodpecker.streaming.transport import direct_port, grpc_route
+from woodpecker.streaming.transport.frame_pipes import FramePipes
 from woodpecker.streaming.transport.grpc_access import client_credentials
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY, StreamMethod, invalid
 from woodpecker.streaming.transport.grpc_identity import Identity
-from woodpecker.streaming.transport.grpc_pipes import FramePipes
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import cause_of, refusal_of
 from woodpecker.streaming.transport.grpc_tokens import TokenKeeper

@@ -31,6 +31,7 @@ from woodpecker.streaming.ports import CONNECTION, FrameMemory, PartServer
 from woodpecker.streaming.requests.parts import GetPart, PutPart
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort
+from woodpecker.streaming.transport.frame_pipes import FramePipes
 from woodpecker.streaming.transport.grpc_access import (
     FOR,
     HEADER,
@@ -45,7 +46,6 @@ from woodpecker.streaming.transport.grpc_frames import (
     UnaryMethod,
 )
 from woodpecker.streaming.transport.grpc_identity import decode_caller
-from woodpecker.streaming.transport.grpc_pipes import FramePipes
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_sessions import TokenSessions
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.transport.grpc_pipes import (
+from woodpecker.streaming.transport.frame_pipes import (
     BURST_BYTES,
     CAPACITY,
     DECODED_BYTES,

@@ -189,7 +189,9 @@ class _Question[Reply]:
         text = f"{self._what}: not done within {seconds:g} s: {because}"
         is_away = met is None or met.kind is ErrorCode.UNAVAILABLE
         routing = self._env.routing
-        if is_away and routing.map is EMPTY_MAP and not routing.is_anybody_there:
+        if obstacle := routing.obstacle:
+            text += "" if obstacle in text else f"; {obstacle}"
+        elif is_away and routing.map is EMPTY_MAP and not routing.is_anybody_there:
             text += ADVICE
         if self._changes and (self._is_unknown or self._is_out):
             return OutcomeUnknown(text)

@@ -24,7 +24,7 @@ from woodpecker.streaming.frames import (
     MapEntry,
     Report,
 )
-from woodpecker.streaming.ports import Dialer, Stream
+from woodpecker.streaming.ports import DependentDialer, Dialer, Stream
 
 FIRST_PAUSE_MS = 100.0
 LAST_PAUSE_MS = 10_000.0
@@ -71,6 +71,11 @@ class Routing:
         self._reported: dict[tuple[str, int], None] = {}
         self._reports: asyncio.Queue[Report] = asyncio.Queue(REPORTS)
         self._scope = Scope(runtime)
+
+    @property
+    def obstacle(self) -> str:
+        """What the dialer can add to the error of a call whose time is up, or ""."""
+        return self._dialer.obstacle if isinstance(self._dialer, DependentDialer) else ""
 
     def start(self) -> None:
         """Begin to follow."""
@@ -251,8 +256,11 @@ class Route:
     @property
     def reason(self) -> str:
         """What keeps one from the owner."""
+        obstacle = self._routing.obstacle
         if self.refusal is not None and self._owner() is not None:
-            return self.refusal.message
+            return f"{self.refusal.message}; {obstacle}" if obstacle else self.refusal.message
+        if obstacle:
+            return obstacle
         return (
             f"no streaming node is known to serve pchannel {self._pchannel}: see `woodpecker cluster status`, or "
             "start one with `woodpecker node serve`"

@@ -507,7 +507,9 @@ class SharedSubscription:
         )
 
     def _late(self, what: str) -> str:
-        because = self._env.routing.trouble or "the leader did not answer"
+        because = (
+            self._env.routing.trouble or self._env.routing.obstacle or "the leader did not answer"
+        )
         return f"not {what} within {self._env.timeout_ms / 1000:g} s: {because}"
 
     def _check(self) -> None:

@@ -643,6 +643,11 @@ class ProducerSession:
             text = f"{self.what}: an earlier batch of this transaction failed, so nothing of it is kept"
             self.fail(draft, NotWritten(text))
 
+    @property
+    def _what_is_late(self) -> str:
+        obstacle = self._env.routing.obstacle
+        return f"{self.what} ({obstacle})" if obstacle else self.what
+
     def give_up_late(self, now_ms: float, met: Refusal | None) -> None:
         """Fail the drafts past their deadline.
 
@@ -650,11 +655,11 @@ class ProducerSession:
         """
         if self.is_anonymous:
             for draft in self.window.orphan_late(now_ms):
-                self._report(draft, unknown(met, self.what))
+                self._report(draft, unknown(met, self._what_is_late))
         late, is_unknown = self.window.late(now_ms)
         timeout_ms = self._env.timeout_ms
         failed = [
-            (draft, unwritten(draft.refusal or met, self.what, timeout_ms, self.obstacle))
+            (draft, unwritten(draft.refusal or met, self._what_is_late, timeout_ms, self.obstacle))
             for draft in late
         ]
         for draft, error in failed:
@@ -683,7 +688,7 @@ class ProducerSession:
         self.ended_by = self.ended_by or ended
         for draft in self.window.end():
             if draft.is_out or draft.was_cut:
-                self.fail(draft, unknown(refusal, self.what))
+                self.fail(draft, unknown(refusal, self._what_is_late))
             elif isinstance(ended, Closed):
                 self.fail(draft, NotWritten(f"{ended}; this message was not written"))
             else:

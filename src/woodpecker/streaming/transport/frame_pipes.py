@@ -1,4 +1,4 @@
-"""Carries frames between the user of a gRPC stream and its route, on either side.
+"""Carries frames between the user of a stream and its route, on either side.
 
 gRPC ends the whole call if one of its reads or writes is cancelled. Two tasks therefore read and
 write, and the user exchanges frames with them through pipes. On a direct connection, small frames
@@ -9,15 +9,12 @@ frame.
 import asyncio
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any
-
-from google.protobuf.message import DecodeError
+from typing import Any, Protocol
 
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.memory import SMALL_BYTES as UNRESERVED_BYTES
-from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.transport.direct import Direct, Encoded
-from woodpecker.streaming.transport.grpc_route import GrpcRoute
+from woodpecker.streaming.ports import FrameMemory
+from woodpecker.streaming.transport.direct import Direct, Encoded, Take
 from woodpecker.streaming.transport.pipe import Pipe
 from woodpecker.streaming.transport.services import ended
 
@@ -27,6 +24,19 @@ SMALL_BYTES = 16 << 10  # a frame up to this size is decoded at once
 # for a consumer of small batches. So on a direct connection, this much of small frames may wait too.
 BURST_BYTES = 256 << 10
 DECODED_BYTES = 512  # the approximate memory of a decoded frame beyond its data
+
+
+class Route(Protocol):
+    """Carries the encoded frames of one end of a stream. ``GrpcRoute`` describes the methods."""
+
+    memory: FrameMemory | None
+
+    @property
+    def writes(self) -> Direct | None: ...
+
+    async def read(self, take: Take | None = None) -> bytes | memoryview | None: ...
+
+    async def write(self, frame: Encoded, *, has_more: bool = False) -> None: ...
 
 
 class FramePipes:
@@ -90,7 +100,7 @@ class FramePipes:
         self._has_ended = True
         self._written.set()
 
-    async def write_all(self, route: GrpcRoute) -> None:
+    async def write_all(self, route: Route) -> None:
         """Write frames until ``out`` is closed. Raises: the errors of the pipe and the route."""
         while True:
             direct = route.writes
@@ -118,7 +128,7 @@ class FramePipes:
             # The writing task meets the same error, and reports it.
             return None
 
-    async def read_all(self, route: GrpcRoute, data: bytes | memoryview | None) -> None:
+    async def read_all(self, route: Route, data: bytes | memoryview | None) -> None:
         """Pass on the first frame and all that follow. Raises: the errors of all their steps."""
         room_bytes = self._read_burst_bytes
         while data is not None:
@@ -147,7 +157,6 @@ class FramePipes:
             return False
         try:
             frame = self._decode(data)
-        except Refused, DecodeError:
-            # The reading task meets the same error, and reports it.
+        except Exception:  # noqa: BLE001  the reading task meets the same error, and reports it
             return False
         return frame is None or (handle is not None and handle(frame)) or self.into.offer(frame)

@@ -1,0 +1,122 @@
+"""Which ``Standalone`` objects share a service, and what a guest can do."""
+
+import asyncio
+import os
+import shutil
+import sys
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+from tests.integration.sharing.kit import here, payloads_of, send, until
+from tests.processes import output_of
+
+import woodpecker as wp
+from woodpecker.streaming import Standalone
+
+
+@pytest.fixture
+def url(tmp_path):
+    return (tmp_path / "store").as_uri()
+
+
+@pytest.fixture
+def bucket(seaweed, monkeypatch, request):
+    for name, value in {"AWS_REGION": "us-east-1", **seaweed.credentials}.items():
+        monkeypatch.setenv(name, value)
+    return seaweed.url(prefix=f"sharing-{request.node.originalname}")
+
+
+async def test_every_spelling_of_a_directory_shares_and_a_copy_does_not(tmp_path):
+    path = tmp_path / ("long name " * 20) / "store"
+    async with here(path.as_uri()) as first:
+        (tmp_path / "link").symlink_to(path)
+        for spelling in (f"{path}/", f"{path}/../store", str(tmp_path / "link")):
+            async with here(spelling) as other:
+                assert other.address == first.address
+    shutil.copytree(path, tmp_path / "copy")
+    async with here(str(path)) as first, here(str(tmp_path / "copy")) as copy:
+        assert first.address != copy.address
+    socket = Path(first.address.removeprefix("unix:"))
+    assert not [*socket.parent.glob(f"{socket.name}*")]
+
+
+async def test_a_bucket_is_shared_and_taken_over(bucket):
+    async with AsyncExitStack() as first:
+        service = await first.enter_async_context(here(bucket))
+        async with (
+            here(bucket.replace("127.0.0.1", "localhost")) as guest,
+            guest.connect() as client,
+        ):
+            assert guest.address == service.address
+            channel = await client.create_channel("orders")
+            await send(channel, b"before")
+            await first.aclose()
+            await send(channel, b"after")
+            assert await payloads_of(channel) == [b"before", b"after"]
+
+
+async def test_a_reader_of_the_store_is_no_guest(url):
+    async with here(url), wp.connect(url, read_only=True) as store:
+        with pytest.raises(wp.InvalidRequest, match="read-only"):
+            await Standalone(store).__aenter__()
+
+
+async def test_options_are_inherited_or_refused_by_name(url):
+    async with AsyncExitStack() as first:
+        service = await first.enter_async_context(here(url, mode="file", kafka_port=0))
+        address = service.bootstrap_servers
+        for name, value in (("mode", "object"), ("kafka_port", 1)):
+            with pytest.raises(wp.InvalidRequest, match=f"{name}=.*process {os.getpid()}"):
+                await here(url, **{name: value}).__aenter__()
+        async with here(url) as guest, guest.connect() as client:
+            assert guest.bootstrap_servers == address
+            await first.aclose()
+            await until(lambda: guest._member is not None)
+            await client.create_channel("orders")
+            assert guest.local_port().address == guest.bootstrap_servers == address
+
+
+async def test_a_guest_has_conditions_queues_and_large_messages_across_a_takeover(url):
+    large = os.urandom(3 << 20)
+    async with AsyncExitStack() as first:
+        await first.enter_async_context(here(url))
+        async with here(url) as guest, guest.connect() as client:
+            channel = await client.create_channel("jobs")
+            position = await send(channel, large, key=b"k", properties={"a": "b"})
+            async with channel.subscribe("workers", shared=True, start="earliest") as queue:
+                job = await anext(aiter(queue))
+                assert job.payload == large
+                await first.aclose()
+                await queue.ack(job)
+                with pytest.raises(wp.Conflict):
+                    await send(channel, b"stale", key=b"k", unchanged_since=position.before())
+                await send(channel, b"fresh", key=b"k", unchanged_since=position.after())
+                async with asyncio.timeout(30):
+                    async for job in queue:
+                        await queue.ack(job)
+                        if job.payload == b"fresh":
+                            break
+            assert await payloads_of(channel) == [large, b"fresh"]
+
+
+WITHOUT_GRPC = """
+import sys
+sys.modules["grpc"] = sys.modules["google.protobuf"] = None
+from woodpecker.__main__ import main
+main()
+"""
+
+
+async def test_commands_work_on_the_running_application_without_grpc(url, tmp_path):
+    async def command(*words):
+        return await output_of([sys.executable, "-c", WITHOUT_GRPC, "--store", url, *words])
+
+    async with here(url) as service, service.connect() as client:
+        await send(await client.create_channel("orders"), b"paid")
+        assert "paid" in await command("consume", "orders")
+        assert "orders" in await command("channel", "list")
+        assert '"answers": true' in await command("status", "--output", "json")
+        await command("backup", str(tmp_path / "backup"))
+        async with wp.streaming.connect(service.address) as other:
+            assert await other.list_channels() == ["orders"]
