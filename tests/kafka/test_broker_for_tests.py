@@ -4,6 +4,7 @@ import asyncio
 import socket
 import threading
 from contextlib import suppress
+from pathlib import Path
 
 import psutil
 import pytest
@@ -225,3 +226,45 @@ def test_arguments_of_the_wrong_type_are_refused_by_name():
         ):
             with pytest.raises(wp.InvalidRequest, match=name):
                 call()
+
+
+def test_native_and_kafka_clients_share_the_topics_through_a_restart(broker, woodpecker_client):
+    channel = woodpecker_client.create_channel("t")
+    with channel.producer() as native:
+        native.send(b"before")
+        broker.restart()
+        native.send(b"after")
+    (producer := producer_of(broker)).produce("t", b"kafka")
+    assert producer.flush(WAIT_S) == 0
+    assert values(broker) == [b"before", b"after", b"kafka"]
+    assert [message.payload for message in channel.consume(end="tail")] == values(broker)
+
+
+@pytest.mark.woodpecker_kafka(users={"ann": "hers"}, config={"super.users": "User:ann"})
+async def test_native_clients_need_no_login_and_meet_the_brokers_faults(broker):
+    async def is_served():
+        async with wp.streaming.connect(broker.address, timeout_s=0.2) as hasty:
+            with suppress(wp.Unavailable):
+                return await hasty.open_channel("t")
+
+    broker.create_topic("t")
+    # The first use of the address opens the socket, which must join the outage.
+    with broker.outage():
+        assert not await is_served()
+    async with wp.streaming.connect(broker.address) as client:
+        assert await client.open_channel("t")
+    with broker.outage():
+        assert not await is_served()
+    broker.delay_responses(WAIT_S)
+    assert not await is_served()
+
+
+def test_each_broker_has_its_own_socket_and_leaves_no_file(broker, woodpecker_client):
+    woodpecker_client.create_channel("t")
+    with KafkaBroker() as other, wp.blocking.streaming.connect(other.address) as client:
+        assert client.describe_channels() == []
+        path = Path(other.address.removeprefix("unix:"))
+        assert path.exists()
+    assert not list(path.parent.glob(f"{path.name}*"))
+    with pytest.raises(wp.Closed):
+        _ = other.address

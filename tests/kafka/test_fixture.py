@@ -118,7 +118,7 @@ def test_the_manual_and_a_run_that_does_not_use_the_fixture(project):
     assert "2 passed" in run_pytest(project, "-W", "error")
     (project / "test_a.py").write_text("\n".join(blocks("docs/guides/test-broker.md", "python")))
     (project / "conftest.py").write_text('pytest_plugins = ["woodpecker.testing.kafka_plugin"]')
-    assert "4 passed" in run_pytest(project, "-W", "error")
+    assert "5 passed" in run_pytest(project, "-W", "error")
 
 
 def test_the_manuals_configuration_and_markers(project):
@@ -204,5 +204,5 @@ def test_a_clean_installation_has_the_fixture(tmp_path):
     subprocess.run(install, check=True)
     (tmp_path / "test_a.py").write_text("\n".join(blocks("docs/guides/test-broker.md", "python")))
     (tmp_path / "unused.py").write_text(UNUSED)
-    assert "4 passed" in run_pytest(tmp_path, "test_a.py", python=python)
+    assert "5 passed" in run_pytest(tmp_path, "test_a.py", python=python)
     assert "2 passed" in run_pytest(tmp_path, "unused.py", python=python)

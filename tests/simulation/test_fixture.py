@@ -1,10 +1,12 @@
 """The fixture for users: what their code meets in it, and that it finds what is wrong with their code."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
 import woodpecker as wp
+from woodpecker.streaming import Standalone
 from woodpecker.testing.pytest_plugin import Simulator
 from woodpecker.testing.sim.user import ScenarioFailed, Simulation, simulate
 from woodpecker.testing.virtual import Hang
@@ -177,3 +179,30 @@ def test_a_mode_that_the_simulator_lacks_is_refused(mode: str) -> None:
 
     with pytest.raises(ScenarioFailed, match="no disks or nodes"):
         simulate(scenario, 0)
+
+
+def test_a_standalone_runs_in_it_and_keeps_its_messages(woodpecker_sim: Simulator) -> None:
+    async def send(store: wp.Client, acknowledged: list[bytes]) -> None:
+        with suppress(wp.Unavailable, wp.OutcomeUnknown):
+            async with store, Standalone(store) as service, service.connect() as client:
+                channel = await client.create_channel("orders", exist_ok=True)
+                async with channel.producer() as producer:
+                    while True:
+                        await producer.send(order := b"%d" % len(acknowledged))
+                        acknowledged.append(order)
+
+    async def scenario(sim: Simulation) -> None:
+        acknowledged: list[bytes] = []
+        while len(acknowledged) < 5:
+            process = sim.process("shop")
+            sending = process.start(send(process.client(), acknowledged))
+            while len(acknowledged) < 5 and not sending.done():
+                await sim.sleep(0.01)
+            process.kill()
+        sim.heal()
+        async with sim.client() as store, Standalone(store) as service, service.connect() as client:
+            channel = await client.open_channel("orders")
+            stored = [message.payload async for message in channel.consume(end="tail")]
+        assert stored[: len(acknowledged)] == acknowledged
+
+    woodpecker_sim(scenario, seeds=3)

@@ -25,6 +25,7 @@ from woodpecker.streaming.sharing import Party, PartyDialer, socket_of
 from woodpecker.streaming.transport.local_client import LocalDialer
 from woodpecker.streaming.transport.local_server import LocalServer
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.streaming.transport.services import Services
 
 if TYPE_CHECKING:
     from woodpecker.kafka.local_port import LocalPort
@@ -146,6 +147,11 @@ class Standalone:
         if self._kafka is None:
             raise InvalidRequest("this service has no Kafka port: pass kafka_port=0 to Standalone")
         return self._kafka
+
+    def services(self) -> Services:
+        """Internal: return what this host serves, for the test broker's socket."""
+        assert self._member is not None
+        return self._member.services
 
     def connect(self, *, timeout_s: float = TIMEOUT_S, name: str = "") -> StreamingClient:
         """Return a client of this service, to use in ``async with``.

@@ -132,6 +132,18 @@ class KafkaBroker:
         """The address for clients, such as ``127.0.0.1:40213``."""
         return f"{HOST}:{self._started().port}"
 
+    @property
+    def address(self) -> str:
+        """The address for ``woodpecker.streaming.connect``, in any process of this user.
+
+        It is a Unix socket, whose clients need no login and have all rights. Topics are channels
+        there, and the broker's faults strike its clients too.
+
+        Raises:
+            InvalidRequest: The system has no Unix sockets.
+        """
+        return str(self._call("address"))
+
     def create_topic(
         self,
         name: str,

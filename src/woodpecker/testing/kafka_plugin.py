@@ -1,4 +1,4 @@
-"""The pytest plugin with the fixtures ``woodpecker_kafka`` and ``woodpecker_kafka_session``.
+"""The pytest plugin with the test brokers ``woodpecker_kafka*``, and ``woodpecker_client``.
 
 pytest loads this module in every run once the package is installed, so it imports nothing else of
 Woodpecker until a test asks for a fixture, or the configuration has a fixed port.
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import pytest
 
 if TYPE_CHECKING:
+    from woodpecker.blocking.streaming import StreamingClient
     from woodpecker.testing.kafka import KafkaBroker
 
 NAME = "woodpecker_kafka"
@@ -174,6 +175,15 @@ def woodpecker_kafka(request: pytest.FixtureRequest) -> Iterator[KafkaBroker]:
         fixed.release()
     with _start(options) as broker:
         yield broker
+
+
+@pytest.fixture
+def woodpecker_client(woodpecker_kafka: KafkaBroker) -> Iterator[StreamingClient]:
+    """An open blocking client for the channels of ``woodpecker_kafka``."""
+    from woodpecker.blocking.streaming import connect
+
+    with connect(woodpecker_kafka.address) as client:
+        yield client
 
 
 @pytest.fixture(scope="session")

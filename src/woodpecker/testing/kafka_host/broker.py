@@ -1,4 +1,4 @@
-"""One test broker inside the host: a service on a store in memory, behind a relay."""
+"""One test broker inside the host: a service on a store in memory, behind relays."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import NamedTuple
 
 from woodpecker.app.client import connect
+from woodpecker.base.host.meeting_place import has_meeting_places
 from woodpecker.errors import AlreadyExists, Closed, InvalidRequest, NotFound, Unavailable
 from woodpecker.kafka.batches import StoredBatch
 from woodpecker.kafka.context import RequestContext
@@ -15,6 +16,8 @@ from woodpecker.kafka.topics.values import NAME_RULE, is_name
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.streaming.standalone import Standalone
+from woodpecker.streaming.transport.services import Services
+from woodpecker.testing.kafka_host.native import NativeSocket
 from woodpecker.testing.kafka_host.options import Options
 from woodpecker.testing.servers.relay import Relay, listen_on
 
@@ -36,10 +39,11 @@ class Record(NamedTuple):
 
 
 class Broker:
-    """Carries out the methods of ``KafkaBroker``. The relay keeps the port and causes the faults."""
+    """Carries out the methods of ``KafkaBroker``. Relays keep its addresses and cause the faults."""
 
     _relay: Relay
     _context: RequestContext
+    _services: Services
 
     def __init__(self, options: Options) -> None:
         self._options = options
@@ -49,11 +53,16 @@ class Broker:
         self._lock = asyncio.Lock()
         self._is_closed = False
         self._outages = 0
+        self._native: NativeSocket | None = None
 
     @property
     def port(self) -> int:
         """The port for clients."""
         return self._relay.port
+
+    @property
+    def _relays(self) -> list[Relay]:
+        return [self._relay] if self._native is None else [self._relay, self._native.relay]
 
     async def open(self) -> None:
         """Start the broker, or leave nothing behind. Raises: Unavailable, InvalidRequest."""
@@ -99,6 +108,9 @@ class Broker:
         port = service.local_port()
         port.advertised_port, port.settings = self._relay.port, self._options.settings
         await self._service.enter_async_context(service)
+        self._services = service.services()
+        if self._native is not None:
+            self._native.serve(self._store.environment.runtime, self._services, self._service)
         self._relay.target, self._context = (HOST, port.port), port.context
         self._context.authorizer.super_users = self._options.super_users
         # A client that finds no leader yet would back off for much longer than this takes.
@@ -120,8 +132,27 @@ class Broker:
     async def check(self) -> None:
         """Do nothing. The reply shows that the broker is running, and carries its log."""
 
+    async def address(self) -> str:
+        """Return the address for native clients, which the first call opens."""
+        if not has_meeting_places():
+            raise InvalidRequest("this system has no Unix sockets: test with a Standalone instead")
+        async with self._turn():
+            if self._native is None:
+                native = NativeSocket()
+                try:
+                    await native.listen(self._parts)
+                    native.serve(self._store.environment.runtime, self._services, self._service)
+                except OSError as error:
+                    raise Unavailable(f"the test broker cannot open its socket: {error}") from error
+                self._native = native
+                native.relay.to_client.delay_ms = self._relay.to_client.delay_ms
+                if self._outages:
+                    await native.relay.cut()
+            return self._native.address
+
     async def delay_responses(self, seconds: float) -> None:
-        self._relay.to_client.delay_ms = 1000 * seconds
+        for relay in self._relays:
+            relay.to_client.delay_ms = 1000 * seconds
 
     async def restart(self) -> None:
         async with self._turn():
@@ -138,12 +169,14 @@ class Broker:
 
     async def begin_outage(self) -> None:
         self._outages += 1
-        await self._relay.cut()
+        for relay in self._relays:
+            await relay.cut()
 
     async def end_outage(self) -> None:
         self._outages -= 1
         if not self._outages:
-            self._relay.reopen()
+            for relay in self._relays:
+                relay.reopen()
 
     async def create_topic(
         self, name: str, partitions: int | None, settings: Mapping[str, str]

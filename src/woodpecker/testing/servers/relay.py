@@ -56,14 +56,14 @@ class Relay:
     """Accepts on ``listener``, connects to ``target``; ``async with``.
 
     Args:
-        target: address and port; may be changed at any time.
+        target: address and port, or the path of a Unix socket; may be changed at any time.
         listener: bound, perhaps in another network namespace; closed by the relay.
         make_socket: for connections to the target; default: in this namespace.
     """
 
     def __init__(
         self,
-        target: tuple[str, int],
+        target: tuple[str, int] | str,
         *,
         listener: socket.socket,
         make_socket: MakeSocket = lambda: socket.socket(socket.AF_INET, socket.SOCK_STREAM),
@@ -203,7 +203,9 @@ class Relay:
 
 def _send_at_once(writer: asyncio.StreamWriter) -> None:
     """Or small packets wait 40 ms for an answer to what went before; asyncio only sees to sockets of its own."""
-    writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sock = writer.get_extra_info("socket")
+    if sock.family in (socket.AF_INET, socket.AF_INET6):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
 def listen_on(address: str, port: int = 0) -> socket.socket:
