@@ -1,7 +1,6 @@
 """Conversations with resumable token streams. docs/guides/conversations.md runs and explains it."""
 
 import asyncio
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Annotated
@@ -11,16 +10,19 @@ from fastapi import Body, Depends, FastAPI, Header, HTTPException, Request, Resp
 from fastapi.sse import EventSourceResponse, ServerSentEvent
 
 import woodpecker as wp
+from woodpecker.streaming import Standalone
 
-client = wp.streaming.connect(os.environ.get("CHAT_ADDRESSES", "127.0.0.1:7300"))
+URL = "/tmp/woodpecker-chats"
 STATUS = {wp.InvalidRequest: 400, wp.NotFound: 404, wp.Conflict: 409, wp.ChannelFinished: 410}
 Start = Annotated[str, Header(alias="Last-Event-ID")]
 
 
 @asynccontextmanager
-async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, wp.streaming.Channel]]:
-    async with client:
-        yield {"turns": await client.create_channel("turns", retention_age_s=86_400, exist_ok=True)}
+async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+    global client, turns  # noqa: PLW0603  one of each for the whole process
+    async with wp.connect(URL) as store, Standalone(store) as service, service.connect() as client:
+        turns = await client.create_channel("turns", retention_age_s=86_400, exist_ok=True)
+        yield
 
 
 app = FastAPI(lifespan=lifespan)
@@ -44,12 +46,12 @@ async def recent() -> list[str]:
 
 
 @app.post("/chats/{chat_id}/prompts", status_code=204)
-async def ask(chat_id: UUID, text: Annotated[str, Body(embed=True)], request: Request) -> None:
+async def ask(chat_id: UUID, text: Annotated[str, Body(embed=True)]) -> None:
     chat = await client.open_channel(f"chat.{chat_id}")
     since = await chat.read_point()
     if any(message.type != "done" for message in await chat.last(1)):
         raise HTTPException(409, "The last prompt has not been answered.")
-    async with request.state.turns.producer() as jobs, chat.producer() as producer:
+    async with turns.producer() as jobs, chat.producer() as producer:
         # The job comes first, so that no crash leaves a prompt without one.
         await jobs.send(since.to_string().encode(), key=chat.name)
         await producer.send(text.encode(), type="prompt", unchanged_since=since)
@@ -109,10 +111,8 @@ async def answer(job: wp.Message) -> None:
 
 
 async def work() -> None:
-    async with lifespan(app) as state:
-        jobs = state["turns"].subscribe("answers", shared=True, ack_wait_s=5)
-        async with jobs:
-            await jobs.run(answer, concurrency=100)
+    async with lifespan(app), turns.subscribe("answers", shared=True, ack_wait_s=5) as jobs:
+        await jobs.run(answer, concurrency=100)
 
 
 if __name__ == "__main__":

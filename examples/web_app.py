@@ -1,12 +1,14 @@
-"""A FastAPI application whose requests share one producer.
+"""A FastAPI application whose workers share one store, without a server.
 
     pip install fastapi uvicorn
-    woodpecker up &
-    uvicorn --app-dir examples web_app:app
+    export WOODPECKER_STORE=/tmp/woodpecker-orders
+    uvicorn --app-dir examples --workers 4 web_app:app &
     curl -X PUT localhost:8000/orders/7 -H 'Content-Type: application/json' -d '{"cents": 500}'
+    woodpecker consume orders
 
 A request succeeds only once its order is durable. During an outage requests fail with status 503
-or 504, and afterwards the same producer continues.
+or 504, and afterwards the same producer continues. docs/reference/choosing.md says when to move
+to a server, and which line then changes.
 """
 
 import os
@@ -17,9 +19,9 @@ from fastapi import FastAPI, HTTPException, Request
 from pydantic import BaseModel
 
 import woodpecker as wp
+from woodpecker.streaming import Standalone
 
-ADDRESS = os.environ.get("ORDERS_ADDRESS", "127.0.0.1:7300")
-TIMEOUT_S = float(os.environ.get("ORDERS_TIMEOUT_S", "10"))
+URL = os.environ.get("WOODPECKER_STORE", "/tmp/woodpecker-orders")
 
 
 class Order(BaseModel):
@@ -31,7 +33,7 @@ class Order(BaseModel):
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, wp.streaming.Producer]]:
     """Open one client and one producer in each of the web server's processes."""
-    async with wp.streaming.connect(ADDRESS, timeout_s=TIMEOUT_S) as client:
+    async with wp.connect(URL) as store, Standalone(store) as service, service.connect() as client:
         channel = await client.create_channel("orders", partitions=4, exist_ok=True)
         # With a name, the producers of these processes would fence each other.
         async with channel.producer() as producer:

@@ -103,7 +103,8 @@ AREAS = {
     ),
     "programs": Area(
         tests="integration/programs/* compatibility/portable/*",
-        code="base/* blocking/* streaming/client/queues/* /examples/conversations.py",
+        code="base/* blocking/* streaming/client/queues/* /examples/conversations.py "
+        "/examples/web_app.py",
     ),
     "releases": Area(
         tests="integration/releases/*",

@@ -5,6 +5,7 @@ import sys
 import pytest
 from tests.docs import pages
 from tests.docs.test_tutorial import PRELUDE
+from tests.integration.programs.examples_kit import copy_example
 
 pytestmark = pytest.mark.integration
 
@@ -12,15 +13,11 @@ PAGE = "docs/guides/conversations.md"
 
 
 def test_the_guide(shell):
-    shell.move_ports(7300, 3)
     shell.move_ports(8000, 1)
-    shell.env |= {
-        "WOODPECKER_STREAMING_KAFKA": "off",
-        "no_proxy": "*",
-    }
-    (shell.directory / "examples").symlink_to(pages.ROOT / "examples")
+    shell.env["no_proxy"] = "*"
+    copy_example("conversations.py", shell.directory)
     start, ask, finish, erase = pages.blocks(PAGE, "sh")
-    script = [PRELUDE, start.replace(" up ", " up --port 7300 "), ask]
+    script = [PRELUDE, start, ask]
     script += ["await 'grep -q \"event: done\" events.txt'", finish, "wait $!", erase]
     script += ["echo; echo $id; curl -s 127.0.0.1:8000/chats"]
     try:

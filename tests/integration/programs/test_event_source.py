@@ -12,12 +12,12 @@ import aiohttp
 import pytest
 from tests.integration.cluster.test_members import Cluster
 from tests.integration.console.browser_kit import chromium
-from tests.processes import SRC, clean_env, running
+from tests.integration.programs.examples_kit import copy_example
+from tests.processes import clean_env, running
 
 import woodpecker as wp
 from woodpecker.base.host.ports import free_port
 
-EXAMPLES = SRC.parent / "examples"
 WORDS = 30
 FOLLOW = """path => {
     window.seen = [];
@@ -35,19 +35,19 @@ class Product:
         self.port, self.errors = free_port(), directory / "stderr"
         self.url = f"http://127.0.0.1:{self.port}"
         self.has_failed = threading.Event()
-        self._stack, self._env = stack, clean_env(CHAT_ADDRESSES=",".join(addresses))
+        self._stack, self._env = stack, clean_env()
+        self._file = copy_example("conversations.py", directory, addresses)
 
     def start(self, *args):
         options = {"stdout": None, "stderr": self.errors, "env": self._env}
         return self._stack.enter_context(running([sys.executable, *args], **options))
 
     def start_web(self):
-        return self.start(
-            "-m", "uvicorn", "--app-dir", EXAMPLES, f"--port={self.port}", "conversations:app"
-        )
+        where = f"--app-dir={self._file.parent}", f"--port={self.port}"
+        return self.start("-m", "uvicorn", *where, "conversations:app")
 
     def start_worker(self):
-        return self.start(EXAMPLES / "conversations.py")
+        return self.start(self._file)
 
     async def post(self, path, **body):
         async with aiohttp.ClientSession() as http:
@@ -167,3 +167,30 @@ async def test_a_browser_gets_every_token_once_and_stops_at_the_end(cluster, tmp
         assert product.statuses[-1] == 204
         assert len(product.statuses) >= 3, "the browser has not resumed a stream"
         assert (await product.post(f"{path}/prompts", text="too late"))[0] == 410
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+async def test_without_a_server_a_browser_gets_every_token_once_while_hosts_die(tmp_path):
+    with ExitStack() as stack:
+        product = Product(stack, (), tmp_path)
+        stack.callback(product.has_failed.set)
+        stack.callback(lambda: sys.stdout.write(product.errors.read_text()))
+        web = product.start_web()
+        path = f"/chats/{json.loads((await product.post('/chats'))[1])}"
+        worker = product.start_worker()
+        browser = asyncio.create_task(asyncio.to_thread(product.browse, path))
+
+        # The web process came first, so it is the host, and the worker its successor.
+        await product.begin_turn(path, "web")
+        web.kill()
+        web.wait()
+        product.start_web()
+        await product.begin_turn(path, "worker")
+        worker.kill()
+        product.start_worker()
+        await product.until(len(product.wanted))
+
+        assert (await product.post(f"{path}/finish"))[0] == 204
+        await asyncio.wait_for(browser, 60)
+        assert product.seen == product.wanted

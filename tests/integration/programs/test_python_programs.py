@@ -13,12 +13,15 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from tests.integration.programs.examples_kit import copy_example
 from tests.integration.streaming_kit import up
-from tests.processes import SRC, clean_env, spawn
+from tests.processes import clean_env, spawn
 from tests.tiers import size
 
 import woodpecker as wp
+from woodpecker.base.host.children import WOODPECKER
 from woodpecker.base.host.ports import free_port
+from woodpecker.testing.servers.process import ServerProcess
 
 WORKER = Path(__file__).with_name("stopping_worker.py")
 KEYS = 40
@@ -93,7 +96,31 @@ async def test_restarts_under_load_lose_and_repeat_no_job(server, start_python, 
     assert "Traceback" not in errors.read_text()
 
 
-async def test_the_web_application_continues_after_a_pause_of_the_server(server, start_python):
+async def test_the_web_applications_workers_need_no_server(tmp_path):
+    copy, port = copy_example("web_app.py", tmp_path), free_port()
+    argv = [sys.executable, "-m", "uvicorn", f"--app-dir={copy.parent}", f"--port={port}"]
+    argv += ["--workers=2", "--timeout-worker-healthcheck=60", "web_app:app"]
+    url = f"http://127.0.0.1:{port}"
+    app = ServerProcess(argv, ready_url=url, data_dir=tmp_path, env={"WOODPECKER_STORE": "orders"})
+    try:
+        await app.start()
+        async with asyncio.timeout(60):
+            while app.log_file.read_text().count("Application startup complete") < 2:
+                assert app.is_running, app.log_file.read_text()
+                await asyncio.sleep(0.05)
+        async with aiohttp.ClientSession() as http:
+            puts = (http.put(f"{url}/orders/{n}", json={"cents": n}) for n in range(20))
+            assert {response.status for response in await asyncio.gather(*puts)} == {202}
+        argv = [*WOODPECKER, "--store", tmp_path / "orders", "consume", "orders"]
+        printed = await asyncio.to_thread(subprocess.check_output, argv, env=clean_env())
+    finally:
+        await app.stop()
+    assert sorted(json.loads(line)["cents"] for line in printed.splitlines()) == [*range(20)]
+
+
+async def test_the_web_application_continues_after_a_pause_of_the_server(
+    server, start_python, tmp_path
+):
     async def put(cents):
         url = f"http://127.0.0.1:{port}/orders/7"
         async with http.put(url, json={"cents": cents}) as response:
@@ -112,10 +139,9 @@ async def test_the_web_application_continues_after_a_pause_of_the_server(server,
     port, amounts = free_port(), itertools.count()
     async with wp.streaming.connect(server.address) as client, aiohttp.ClientSession() as http:
         channel = await client.create_channel("orders", partitions=4)
-        uvicorn = ("-m", "uvicorn", "--app-dir", SRC.parent / "examples", f"--port={port}")
-        app = start_python(
-            *uvicorn, "web_app:app", ORDERS_ADDRESS=server.address, ORDERS_TIMEOUT_S="3"
-        )
+        copy = copy_example("web_app.py", tmp_path, [server.address], ", timeout_s=3")
+        where = f"--app-dir={copy.parent}", f"--port={port}"
+        app = start_python("-m", "uvicorn", *where, "web_app:app")
         before = await put_until_stored()
         os.kill(server.pid, signal.SIGSTOP)
         try:
