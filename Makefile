@@ -178,6 +178,8 @@ kill: $(DEV)
 	@$(FAULTS) archive
 	@$(FAULTS) archive --mode object
 	@$(FAULTS) transactions --strikes 100
+	@$(FAULTS) web-workers --server uvicorn
+	@$(FAULTS) web-workers --server gunicorn
 	@$(FAULTS) queues
 	@$(FAULTS) queues --ordered key
 	@$(FAULTS) fight --store file

@@ -19,6 +19,7 @@ MODULES = [
     "tests.faults.accounts",
     "tests.faults.growth",
     "tests.faults.expiry",
+    "tests.faults.web.scenario",
     "tests.faults.power.scenarios",
     "tests.faults.power.failing_disks",
     "tests.faults.power.controls",
