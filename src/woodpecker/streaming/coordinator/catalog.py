@@ -25,7 +25,7 @@ from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec.records import COORDINATOR, VCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
-from woodpecker.streaming.core.channels.catalog import CatalogVersion, ChangeList
+from woodpecker.streaming.core.channels.catalog import CatalogVersion, ChangeList, may_store
 from woodpecker.streaming.core.channels.tombstones import DOUBT_MS, demoted, is_stray
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.metadata.catalog import (
@@ -176,6 +176,12 @@ class ChannelCatalog:
         await self._prove()
         unsure = sorted(name for name in self._in_doubt if name.startswith(prefix))
         await in_waves(self.load, unsure, RECORDS_AT_ONCE)
+
+    def may_have(self, name: str) -> bool:
+        """Whether a channel may exist or be on its way. A successor may know more [C173]."""
+        is_complete = self.is_loaded and self.snapshot.is_checked and not self._records.unreadable
+        is_changing = name in self._in_doubt or name in self._turns
+        return not is_complete or is_changing or name in self._channels
 
     def under(self, prefix: str, start_after: str = "") -> Iterator[VchannelRecord]:
         """Yield the records with a prefix, sorted by name. Do not wait while iterating."""
@@ -341,9 +347,7 @@ class ChannelCatalog:
     def _unless_replaced(
         now: VchannelRecord | None, seen: Seen[VchannelRecord], active: VchannelRecord
     ) -> VchannelRecord:
-        # A successor would have stored the intent, and a tombstone may have been removed or trimmed.
-        is_free = now is None or (seen.record is not None and now.vcid == seen.record.vcid)
-        if not is_free and now != active:
+        if not may_store(now, seen.record, active):
             raise Unavailable(f"the record of channel {active.name!r} was changed meanwhile")
         return active
 

@@ -3,7 +3,9 @@
 from functools import partial
 
 from tests.kit.model import cases
-from tests.kit.stream_model.catalog import committing, copying, fencing
+from tests.kit.stream_model.catalog import committing, copying, fencing, intents
+
+from woodpecker.streaming.core.records import Life
 
 _FENCING = {
     "a replaced coordinator may write the head": fencing.Rules(claimed=lambda head, _: head),
@@ -27,6 +29,29 @@ _COMMITTING = {
         has_same_partitions=lambda copied, stored: copied[1] == stored[1]
     ),
 }
+_INTENTS = {
+    "a replaced coordinator may write an intent": intents.Rules(claimed=lambda head, _: head),
+    "a successor ignores an intent": intents.Rules(with_intent=lambda stored, _: stored),
+    "an intent fills only a missing record": intents.Rules(
+        with_intent=lambda stored, intent: stored or intent
+    ),
+    "an intent replaces any tombstone": intents.Rules(
+        with_intent=lambda stored, intent: (
+            intent or stored if stored is None or stored.state is Life.DELETED else stored
+        )
+    ),
+    "a late creation replaces any tombstone": intents.Rules(
+        may_store=lambda stored, *_: stored is None or stored.state is Life.DELETED
+    ),
+    "the next head drops an open intent": intents.Rules(carries_intent=False),
+    "the record is written beside the log": intents.Rules(before_record=frozenset({"intent"})),
+    "a creation answers before its record": intents.Rules(
+        before_answer=frozenset({"log", "stamp"})
+    ),
+    "a creation answers before its stamp": intents.Rules(before_answer=frozenset({"record"})),
+    "an inherited intent is not stamped": intents.Rules(stamps_inherited=False),
+    "a lost reply of the head counts as a refusal": intents.Rules(doubts_lost_reply=False),
+}
 
 CATALOG = cases.Part(
     name="stream-catalog",
@@ -34,6 +59,7 @@ CATALOG = cases.Part(
         cases.World(name="three coordinators and one channel", make=fencing.FencingModel),
         cases.World(name="two requests and one copy", make=copying.CopyingModel),
         cases.World(name="commits to a recreated topic", make=committing.CommittingModel),
+        cases.World(name="two creations by intents", make=intents.IntentsModel),
     ),
     mutants=(
         *(
@@ -47,6 +73,10 @@ CATALOG = cases.Part(
         *(
             cases.Mutant(name=name, make=partial(committing.CommittingModel, rules))
             for name, rules in _COMMITTING.items()
+        ),
+        *(
+            cases.Mutant(name=name, make=partial(intents.IntentsModel, rules))
+            for name, rules in _INTENTS.items()
         ),
     ),
 )

@@ -55,6 +55,16 @@ def with_intent(
     return intent if is_free else stored
 
 
+def may_store(
+    stored: VchannelRecord | None, seen: VchannelRecord | None, active: VchannelRecord
+) -> bool:
+    """Whether a creation that began at the tombstone ``seen``, or at none, may write its record.
+
+    A successor would have stored the intent, and a tombstone may have been removed or trimmed.
+    """
+    return stored is None or stored == active or (seen is not None and stored.vcid == seen.vcid)
+
+
 class CatalogVersion(NamedTuple):
     """A position in the list of changes of one coordinator."""
 
