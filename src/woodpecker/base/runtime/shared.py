@@ -62,7 +62,8 @@ class SharedCall:
     """Gives each caller the outcome of a run of ``work`` that began after its call.
 
     Callers that arrive during one run share the next. If a caller is cancelled while it does the
-    work, another one starts it again.
+    work, another one starts it again. Those that have waited resume in one iteration of the event
+    loop, so that their next steps can be shared too.
 
     Args:
         gathers: a run first lets in the callers of the same iteration of the event loop.
@@ -71,26 +72,33 @@ class SharedCall:
     def __init__(self, work: Callable[[], Awaitable[None]], *, gathers: bool = False) -> None:
         self._work = work
         self._gathers = gathers
-        self._turn = asyncio.Lock()
+        self._running: asyncio.Event | None = None  # is set when the current run ends
         self._begun = self._ended = 0
         self._error: Exception | None = None
 
     async def __call__(self) -> None:
         """Wait for a run. Raises: the error of that run."""
         earlier = self._begun
-        async with self._turn:
-            if self._ended <= earlier:
-                if self._gathers:
-                    await asyncio.sleep(0)
-                self._begun += 1
-                try:
-                    await self._work()
-                    self._error = None
-                except Exception as error:  # noqa: BLE001  every caller raises it below
-                    self._error = error
-                self._ended = self._begun
-            if self._error is not None:
-                raise self._error
+        while self._ended <= earlier:
+            await (self._run() if self._running is None else self._running.wait())
+        if self._error is not None:
+            raise self._error
+
+    async def _run(self) -> None:
+        running = self._running = asyncio.Event()
+        try:
+            if self._gathers:
+                await asyncio.sleep(0)
+            self._begun += 1
+            try:
+                await self._work()
+                self._error = None
+            except Exception as error:  # noqa: BLE001  every caller raises it
+                self._error = error
+            self._ended = self._begun
+        finally:
+            self._running = None
+            running.set()
 
 
 class _Round[T]:
@@ -105,8 +113,8 @@ class SharedQuestions[Key: Hashable, T]:
     """Gives each caller the answer to a question that was asked after its call began [C641].
 
     Callers with the same key that arrive during one question share the next. Unlike ``SharedCall``,
-    it is only for reads, because questions can overlap, and its callers resume in one iteration of
-    the event loop. A question is cancelled with its last caller, so there is nothing to close.
+    it is only for reads, because questions can overlap. A question is cancelled with its last
+    caller, so there is nothing to close.
     """
 
     def __init__(self, runtime: Runtime, ask: Callable[[Key], Awaitable[T]]) -> None:

@@ -202,8 +202,10 @@ class Partitions:
         return [record for record in found if record.topic == topic.name]
 
     async def delete(self, topic: VchannelRecord) -> None:
-        """Delete them all."""
-        await self._shared(topic, 0, partial(self._delete_all, topic))
+        """Delete them all. The topic's record must be DELETING."""
+        # A successor fences that record and deletes the partitions itself, so it needs no proof.
+        if topic.partitions > 1 or self._catalog.may_have(partition_name(topic.name, 1)):
+            await self._shared(topic, 0, partial(self._delete_all, topic))
 
     async def _delete_all(self, topic: VchannelRecord) -> list[VchannelRecord]:
         found = await self.of(topic)

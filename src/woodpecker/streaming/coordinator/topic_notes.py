@@ -10,7 +10,7 @@ from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.backup.topic_notes import NoteKey, content_of
-from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.stamps import in_time
 from woodpecker.streaming.metadata.topic_notes import NOTES_AT_ONCE, list_notes
@@ -129,6 +129,9 @@ class TopicNotes:
         return codec.encode(content_of(record), nonce="0" * 32)
 
     def _differs(self, vcid: int, name: str) -> bool:
+        record = self._catalog.channels.get(name)
+        if record and (record.vcid, record.state) == (vcid, Life.DELETING) and vcid in self._notes:
+            return False  # its tombstone follows, and then the notes are deleted
         content = self._content(vcid, name)
         wanted = [] if content is None else [digest_of(content)]
         return [key.digest for key in self._notes.get(vcid, ())] != wanted

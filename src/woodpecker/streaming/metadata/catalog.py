@@ -137,7 +137,7 @@ class CatalogSnapshot:
         self._writing: set[str] = set()
         # The version of the last own write to each record that the head has named ever since.
         self._own_versions: dict[str, str] = {}
-        self._commit = SharedCall(self._write)
+        self._commit = SharedCall(self._write, gathers=True)
         self.intents: Records = {}
         self.inherited = self._head
         self._sent_intents: set[str] = set()  # those that the stored head may have

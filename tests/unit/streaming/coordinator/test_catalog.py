@@ -112,7 +112,8 @@ async def test_a_replaced_coordinator_does_not_deny_a_new_channel_or_set_a_copy_
 @on_virtual_time
 async def test_a_damaged_snapshot_is_rebuilt_from_the_records(damage):
     store = Store()
-    await write(await store.elect(), *NAMES)
+    await write(first := await store.elect(), *NAMES)
+    await first.maintain()
     for one in await store.calm.list(CATALOG_HEAD.path if damage == "head" else f"{CATALOG}0"):
         version = await store.calm.put(one.key, b"nonsense", expect=one.version)
         if damage == "missing page":
