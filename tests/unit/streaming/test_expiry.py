@@ -291,7 +291,7 @@ def test_exist_ok_refuses_a_channel_that_expires_earlier():
         await create(expire_after_s=600)
         for options in ({}, {"expire_after_s": 600}, {"expire_after_s": 60}):
             assert (await create(**options)).expire_after_s == 600
-        for options in ({"expire_after_s": 601}, {"retention_age_s": 60}):
+        for options in ({"expire_after_s": 601}, {"expire_after_s": 0}, {"retention_age_s": 60}):
             with pytest.raises(wp.AlreadyExists, match="an earlier expiry"):
                 await create(**options)
 

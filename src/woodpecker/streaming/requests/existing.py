@@ -28,8 +28,9 @@ _WORDS = {
 def check_existing(request: CreateChannel, found: Settings) -> None:
     """Refuse a channel that keeps less, or is less protected, than a new one. Raises: Refused.
 
-    A creation without any limit asks for nothing, so an operator can limit its channel later. The
-    text has no values, because the caller may lack the permission to see them.
+    A creation without any limit asks for nothing, so an operator can limit its channel later, but
+    an expiry of 0 asks for "never". The text has no values, because the caller may lack the
+    permission to see them.
     """
     # A mirror copies its source's settings once it has the channel.
     if source_of(request.attributes) is not None:
@@ -48,7 +49,8 @@ def check_existing(request: CreateChannel, found: Settings) -> None:
         if setting not in (MIN_LAG, DELETE_RETENTION) or setting in request.activate
     ]
     found_s = expiry.expire_after_s(found[0])
-    if has_limit and found_s and found_s < (asked_s or math.inf):
+    names_expiry = PREFIX + expiry.EXPIRE_AFTER in dict(request.attributes)
+    if (has_limit or names_expiry) and found_s and found_s < (asked_s or math.inf):
         lacks.append("an earlier expiry")
     names_protection = PREFIX + PROTECTED in dict(request.attributes)
     if names_protection and is_protected(activated(request.attributes)) > is_protected(found[0]):
