@@ -67,6 +67,8 @@ THIRD_PARTY = {
     "woodpecker.tables.schemas": {"msgspec"},
     "woodpecker.log.rpc": {"msgspec"},
     "woodpecker.streaming.transport.grpc": {"google", "grpc", "grpc_reflection", "msgspec"},
+    "woodpecker.streaming.transport.local": {"msgspec"},
+    "woodpecker.streaming.sharing": {"msgspec"},
     "woodpecker.cli": {"typer", "click", "rich", "msgspec", "uvloop"},
     "woodpecker.server": {"msgspec", "prometheus_client"},
     "woodpecker.testing": {"pytest", "aiohttp", "msgspec"},

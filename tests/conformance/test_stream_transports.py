@@ -13,7 +13,7 @@ from tests.kit.conformance.stream_transport import StreamTransportSuite
 from tests.kit.requests import requests_of
 from tests.kit.servers.certificates import make_certificates
 
-from woodpecker.base.host.meeting_place import MeetingPlace, socket_for
+from woodpecker.base.host.rendezvous import Rendezvous, socket_for
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.base.security.credentials import Access
 from woodpecker.streaming import frames, work_frames
@@ -72,7 +72,7 @@ class LocalPlace:
         self.places = []
 
     async def serve(self, services, address=None):
-        place = MeetingPlace(Path(address.removeprefix("unix:")) if address else next(self._paths))
+        place = Rendezvous(Path(address.removeprefix("unix:")) if address else next(self._paths))
         self.places.append(place)
         place.enter()
         server = LocalServer(SystemRuntime(), place.listen(), services)

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import msgspec
 
-from woodpecker.base.host import meeting_place
-from woodpecker.base.host.meeting_place import MeetingPlace
+from woodpecker.base.host import rendezvous
+from woodpecker.base.host.rendezvous import Rendezvous
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.base.runtime.scope import Scope
@@ -44,14 +44,14 @@ def socket_of(env: Environment) -> Path | None:
     url = env.catalog.store.url
     scheme, _, path = url.partition("://")
     is_real = isinstance(env.runtime, SystemRuntime) and scheme != "memory"
-    if not (is_real and meeting_place.has_meeting_places()):
+    if not (is_real and rendezvous.is_supported()):
         return None
     if scheme not in ("sqlite", "file"):
         named = f"{url} {env.server_of_bucket()}"
-        return meeting_place.socket_for(named.replace("://localhost:", "://127.0.0.1:"))
+        return rendezvous.socket_for(named.replace("://localhost:", "://127.0.0.1:"))
     # Every path to a file gives the same numbers, and a copy gives others.
     found = Path(path if scheme == "sqlite" else parse_store_url(url).path).stat()
-    return meeting_place.socket_for(f"{found.st_dev} {found.st_ino}")
+    return rendezvous.socket_for(f"{found.st_dev} {found.st_ino}")
 
 
 class Party:
@@ -60,7 +60,7 @@ class Party:
     Attributes:
         is_host: whether this one holds the lock.
         terms: those of the host, as last seen.
-    Raises: OSError: the meeting place cannot be used.
+    Raises: OSError: the rendezvous cannot be used.
     """
 
     def __init__(self, env: Environment, path: Path, own: Terms, host: Host) -> None:
@@ -70,15 +70,15 @@ class Party:
         self._env = env
         self._own = own
         self._host = host
-        self._place = MeetingPlace(path)
+        self._rendezvous = Rendezvous(path)
         self._scope = Scope(env.runtime)
         self._watch: tuple[socket.socket, Direct] | None = None
         self._is_greeted = False
         self._failure = ""
         try:
-            self._place.enter()
+            self._rendezvous.enter()
         except OSError:
-            self._place.leave()
+            self._rendezvous.leave()
             raise
 
     @property
@@ -121,12 +121,12 @@ class Party:
 
     def listen(self) -> socket.socket:
         """As the host, open the socket. Raises: OSError."""
-        return self._place.listen()
+        return self._rendezvous.listen()
 
     def announce(self, terms: Terms) -> None:
         """As the host, tell the others its terms. Raises: OSError."""
         self.terms = terms
-        self._place.write_note(msgspec.json.encode(terms))
+        self._rendezvous.write_note(msgspec.json.encode(terms))
 
     async def stop(self) -> None:
         """Give up following the host, and any takeover that has begun."""
@@ -135,7 +135,7 @@ class Party:
 
     def leave(self) -> None:
         """Release the lock, once the service has stopped."""
-        self._place.leave()
+        self._rendezvous.leave()
 
     async def _follow(self) -> None:
         backoff = Backoff(self._env.runtime, limit_ms=RETRY_LIMIT_MS)
@@ -156,7 +156,7 @@ class Party:
         runtime = self._env.runtime
         while True:
             self._end_watch()
-            has_lock = self._place.try_to_host()
+            has_lock = self._rendezvous.try_to_host()
             self._is_greeted = not has_lock and await self._greet(until_ms)
             match hosting.next_step(
                 has_lock=has_lock,
@@ -185,14 +185,14 @@ class Party:
             self.is_host = False
             # Options that could not be applied must not pass on to the next host.
             with suppress(OSError):
-                self._place.write_note(b"" if before is None else msgspec.json.encode(before))
-            self._place.stop_hosting()
+                self._rendezvous.write_note(b"" if before is None else msgspec.json.encode(before))
+            self._rendezvous.stop_hosting()
             raise
 
     async def _greet(self, until_ms: float | None) -> bool:
         """Open the connection that watches the host, and wait until that serves."""
         try:
-            sock = meeting_place.connect(self._place.path)
+            sock = rendezvous.connect(self._rendezvous.path)
         except FileNotFoundError, ConnectionError, BlockingIOError:
             return False
         self._watch = sock, (direct := Direct())
@@ -210,7 +210,7 @@ class Party:
 
     def _note(self) -> Terms | None:
         try:
-            return msgspec.json.decode(self._place.read_note(), type=Terms)
+            return msgspec.json.decode(self._rendezvous.read_note(), type=Terms)
         except msgspec.DecodeError:
             return None
 

@@ -69,7 +69,7 @@ REQUESTS = {
 }  # fmt: skip
 # Nothing else in the product can listen. In particular, mirrors and Iceberg sinks have no port.
 LISTENERS = {
-    "base/host/meeting_place.py",  # A Unix socket: see ``sharing/test_other_users.py``.
+    "base/host/rendezvous.py",  # A Unix socket: see ``sharing/test_other_users.py``.
     "base/host/ports.py",  # It reserves ports on loopback.
     "kafka/connection/acceptor.py",
     "log/rpc/tcp_server.py",

@@ -16,7 +16,7 @@ from tests.kit.servers.etcd import EtcdCluster
 from tests.processes import running
 
 import woodpecker as wp
-from woodpecker.base.host import meeting_place
+from woodpecker.base.host import rendezvous
 from woodpecker.base.host.programs import HOW_TO_GET_ETCD, find_etcd
 from woodpecker.streaming import Standalone
 
@@ -67,7 +67,7 @@ async def is_refused(store):
     """The newcomer has a /tmp of its own, as in another container, so it cannot share."""
     with (
         tempfile.TemporaryDirectory(dir="/tmp") as root,
-        mock.patch.object(meeting_place, "ROOT", Path(root)),
+        mock.patch.object(rendezvous, "ROOT", Path(root)),
         pytest.raises(wp.Conflict, match=r"Standalone service is already running.*woodpecker up"),
     ):
         await Standalone(store).__aenter__()

@@ -1,17 +1,20 @@
 """Which ``Standalone`` objects share a service, and what a guest can do."""
 
 import asyncio
+import json
 import os
 import shutil
 import sys
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import aiohttp
 import pytest
 from tests.integration.sharing.kit import here, payloads_of, send, until
-from tests.processes import output_of
+from tests.processes import COMMAND, output_of, running_async
 
 import woodpecker as wp
+from woodpecker.base.host.ports import free_port
 from woodpecker.streaming import Standalone
 
 
@@ -116,7 +119,52 @@ async def test_commands_work_on_the_running_application_without_grpc(url, tmp_pa
         await send(await client.create_channel("orders"), b"paid")
         assert "paid" in await command("consume", "orders")
         assert "orders" in await command("channel", "list")
-        assert '"answers": true' in await command("status", "--output", "json")
+        status = json.loads(await command("status", "--output", "json"))
+        assert [(one["address"], one["answers"]) for one in status["members"]] == [
+            (service.address, True)
+        ]
+        assert not status["needs"]
         await command("backup", str(tmp_path / "backup"))
         async with wp.streaming.connect(service.address) as other:
             assert await other.list_channels() == ["orders"]
+
+
+async def test_the_console_shows_an_application_whose_store_has_users(url):
+    async with wp.connect(url):
+        await output_of([*COMMAND, "--store", url, "user", "add", "billing", "--read", "other"])
+    argv = [
+        *COMMAND,
+        "--store",
+        url,
+        "ui",
+        "--http",
+        f"127.0.0.1:{free_port()}",
+        "--output",
+        "json",
+    ]
+    async with here(url), here(url) as guest, guest.connect() as client:
+        await send(await client.create_channel("orders"), b"paid")
+        async with running_async(argv) as console, aiohttp.ClientSession() as http:
+            site, _, key = json.loads(await console.stdout.readline())["url"].partition("/#key=")
+            page = f"{site}/api/v1/channels/orders/messages"
+            async with http.get(page, headers={"Authorization": f"Bearer {key}"}) as response:
+                assert "paid" in await response.text()
+
+
+async def test_a_guests_replica_saves_and_follows_across_a_takeover(url):
+    state, applied, loaded = os.urandom(3 << 20), [], []
+    uses = {"name": "state", "load": lambda file: loaded.append(file.read())}
+    async with AsyncExitStack() as first:
+        await first.enter_async_context(here(url))
+        async with here(url) as guest, guest.connect() as client:
+            rows = await client.create_channel("rows", partitions=2)
+            async with rows.replica(
+                applied.extend, save=lambda file: file.write(state), **uses
+            ) as replica:
+                await replica.wait_for(await send(rows, b"before"))
+                await replica.snapshot()
+                async with rows.replica(len, **uses):
+                    assert loaded == [state]
+                await first.aclose()
+                await replica.wait_for(await send(rows, b"after"))
+            assert [message.payload for message in applied] == [b"before", b"after"]

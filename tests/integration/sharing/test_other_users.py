@@ -12,7 +12,7 @@ from tests.integration.sharing.kit import here, said
 from tests.processes import running_async
 
 import woodpecker as wp
-from woodpecker.base.host import meeting_place
+from woodpecker.base.host import rendezvous
 from woodpecker.streaming.sharing import socket_of
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
@@ -54,7 +54,7 @@ def root(monkeypatch):
     """A folder like /tmp that is this test's own."""
     with tempfile.TemporaryDirectory(dir="/tmp") as name:
         Path(name).chmod(0o1777)
-        monkeypatch.setattr(meeting_place, "ROOT", Path(name))
+        monkeypatch.setattr(rendezvous, "ROOT", Path(name))
         yield Path(name)
 
 

@@ -1,5 +1,6 @@
 """``woodpecker status`` shows the members, and which failures a message survives."""
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
@@ -169,7 +170,7 @@ def _facts(
     members = [
         {
             "name": member["node"],
-            "address": member["address"].rpartition(":")[0],
+            "address": re.sub(r":\d+$", "", member["address"]),
             "zone": member["zone"],
             "answers": member["answers"],
             "refusal": member["refusal"],

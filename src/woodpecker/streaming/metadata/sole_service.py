@@ -154,6 +154,11 @@ class SoleService:
 
     def _in_use(self, address: str) -> Conflict:
         url = self._records.store.url
+        if is_embedded(address) and not is_embedded(self._address):
+            return Conflict(
+                f"a Standalone service is already running on {url}: stop its program first, and "
+                "then connect that program to this server"
+            )
         if is_embedded(address):
             return Conflict(
                 f"a Standalone service is already running on {url}, and this process cannot share "

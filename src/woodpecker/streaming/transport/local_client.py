@@ -6,7 +6,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from woodpecker.base.host import meeting_place
+from woodpecker.base.host import rendezvous
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scope import Scope
 from woodpecker.streaming import frames, work_frames
@@ -71,7 +71,8 @@ class LocalEndpoint:
         if self._calls is None or self._calls.direct.lost.is_set():
             sock, calls = self._connect(what), _Calls()
             task = self._dialer.scope.background(calls.run(sock), f"carry calls to {self.address}")
-            task.add_done_callback(lambda _: (calls.end(), sock.close()))
+            task.add_done_callback(lambda _: calls.end())
+            task.add_done_callback(lambda _: sock.close())
             self._calls = calls
         try:
             async with asyncio.timeout(timeout_ms / 1000):
@@ -93,7 +94,8 @@ class LocalEndpoint:
             end.fail(error if is_denied else ended(what))
             return end
         task = self._dialer.scope.background(self._carry(kind, sock, direct, end), f"carry {what}")
-        task.add_done_callback(lambda _: (end.fail(ended(what)), sock.close()))
+        task.add_done_callback(lambda _: end.fail(ended(what)))
+        task.add_done_callback(lambda _: sock.close())
         return end
 
     async def _carry(
@@ -109,11 +111,11 @@ class LocalEndpoint:
         kind, reason = ErrorCode.UNAVAILABLE, NOBODY
         if self._dialer.scope.is_closed:
             cause = "this client is closed"
-        elif not meeting_place.has_meeting_places():
+        elif not rendezvous.is_supported():
             cause = "this system has no Unix sockets"
         else:
             try:
-                return meeting_place.connect(Path(self.address.removeprefix(LOCAL_SCHEME)))
+                return rendezvous.connect(Path(self.address.removeprefix(LOCAL_SCHEME)))
             except PermissionError as error:
                 kind, reason = ErrorCode.DENIED, ""
                 cause = f"{error.filename}: {error.strerror}: run this as the application's user"

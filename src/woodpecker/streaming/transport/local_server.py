@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import Raw
 
-from woodpecker.base.host.meeting_place import may_visit
+from woodpecker.base.host.rendezvous import may_visit
 from woodpecker.base.runtime.forks import withhold_from_children
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scope import Scope

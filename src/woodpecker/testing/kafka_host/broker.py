@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import NamedTuple
 
 from woodpecker.app.client import connect
-from woodpecker.base.host.meeting_place import has_meeting_places
+from woodpecker.base.host.rendezvous import is_supported
 from woodpecker.errors import AlreadyExists, Closed, InvalidRequest, NotFound, Unavailable
 from woodpecker.kafka.batches import StoredBatch
 from woodpecker.kafka.context import RequestContext
@@ -134,7 +134,7 @@ class Broker:
 
     async def address(self) -> str:
         """Return the address for native clients, which the first call opens."""
-        if not has_meeting_places():
+        if not is_supported():
             raise InvalidRequest("this system has no Unix sockets: test with a Standalone instead")
         async with self._turn():
             if self._native is None:

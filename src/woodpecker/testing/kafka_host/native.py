@@ -5,7 +5,7 @@ import socket
 from contextlib import AsyncExitStack
 from functools import partial
 
-from woodpecker.base.host.meeting_place import MeetingPlace, socket_for
+from woodpecker.base.host.rendezvous import Rendezvous, socket_for
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.ports import LOCAL_SCHEME
 from woodpecker.streaming.transport.local_server import LocalServer
@@ -24,19 +24,19 @@ class NativeSocket:
 
     async def listen(self, parts: AsyncExitStack) -> None:
         """Listen at the address until ``parts`` ends. Raises: OSError."""
-        listener = parts.enter_context(_listen(MeetingPlace(self._front), parts))
+        listener = parts.enter_context(_listen(Rendezvous(self._front), parts))
         make_socket = partial(socket.socket, socket.AF_UNIX)
         relay = Relay(str(self._back), listener=listener, make_socket=make_socket)
         self.relay = await parts.enter_async_context(relay)
 
     def serve(self, runtime: Runtime, services: Services, parts: AsyncExitStack) -> None:
         """Answer the relay until ``parts`` ends. Raises: OSError."""
-        server = LocalServer(runtime, _listen(MeetingPlace(self._back), parts), services)
+        server = LocalServer(runtime, _listen(Rendezvous(self._back), parts), services)
         parts.push_async_callback(server.close)
         server.start()
 
 
-def _listen(place: MeetingPlace, parts: AsyncExitStack) -> socket.socket:
+def _listen(place: Rendezvous, parts: AsyncExitStack) -> socket.socket:
     parts.callback(place.leave)
     place.enter()
     place.try_to_host()  # Nobody else knows its random name.

@@ -1,6 +1,6 @@
 """Which of the ``Standalone`` objects of a store runs its service, and with which options.
 
-Whoever holds the lock of their meeting place is the host, and the others are its guests. A host
+Whoever holds the lock of their rendezvous is the host, and the others are its guests. A host
 that is silent keeps its role, because only its death or its leaving frees the lock. The fences of
 the logs keep the data safe whatever is decided here.
 """

@@ -1,6 +1,6 @@
 """The files through which the processes of one user find each other on a machine.
 
-A place is a Unix socket and two locked files beside it, in a folder that only this user can enter.
+A rendezvous is a Unix socket and two locked files beside it, in a folder that only this user can enter.
 The folder is in /tmp whatever TMPDIR says, so that all processes agree on it, and so that the
 socket's path stays far below the system's limit of about 100 bytes.
 """
@@ -27,7 +27,7 @@ NOTE_BYTES = 256
 _CREDENTIALS = struct.Struct("iII")  # process, user and group
 
 
-def has_meeting_places() -> bool:
+def is_supported() -> bool:
     """Return whether this system has Unix sockets and shared locks."""
     return sys.platform != "win32" and hasattr(socket, "AF_UNIX")
 
@@ -37,8 +37,8 @@ def socket_for(identity: str) -> Path:
     return ROOT / _folder_name(os.geteuid()) / sha256(os.fsencode(identity)).hexdigest()[:32]
 
 
-class MeetingPlace:
-    """One party's view of a place. At most one party is its host. The methods raise OSError."""
+class Rendezvous:
+    """One party's view of a rendezvous. At most one party is its host. The methods raise OSError."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -69,13 +69,14 @@ class MeetingPlace:
             fcntl.flock(self._presence, fcntl.LOCK_SH)
             if _is_at(self._presence, self._parties_file):
                 return
-            self._presence = _close(self._presence)
+            stale, self._presence = self._presence, None
+            os.close(stale)
 
     def try_to_host(self) -> bool:
         """Take the host's lock, or return False if another party has it."""
         self._lock = _open(self._host_file)
         if not (try_lock(self._lock) and _is_at(self._lock, self._host_file)):
-            self._lock = _close(self._lock)
+            self._unlock()
         return self._lock is not None
 
     def write_note(self, note: bytes) -> None:
@@ -107,7 +108,7 @@ class MeetingPlace:
         if self._lock is not None:
             with suppress(OSError):
                 self.path.unlink()
-            self._lock = _close(self._lock)
+            self._unlock()
 
     def leave(self) -> None:
         """Release everything. The last party removes the files. This never raises."""
@@ -121,9 +122,16 @@ class MeetingPlace:
 
     def on_fork(self) -> None:
         """Close the files, because a child that outlives its parent must not keep them locked."""
-        self._lock = _close(self._lock)
-        self._presence = _close(self._presence)
-        self._folder = _close(self._folder)
+        self._unlock()
+        others, self._presence, self._folder = (self._presence, self._folder), None, None
+        for fd in others:
+            if fd is not None:
+                os.close(fd)
+
+    def _unlock(self) -> None:
+        fd, self._lock = self._lock, None
+        if fd is not None:
+            os.close(fd)
 
 
 def connect(path: Path) -> socket.socket:
@@ -187,8 +195,3 @@ def _is_at(fd: int, path: Path) -> bool:
         return os.path.samestat(os.fstat(fd), path.lstat())
     except FileNotFoundError:
         return False
-
-
-def _close(fd: int | None) -> None:
-    if fd is not None:
-        os.close(fd)
