@@ -2,10 +2,12 @@
 
 import asyncio
 import os
+import random
+import sqlite3
 import subprocess
 import sys
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 
 import pytest
 from tests.kit.servers.logstore import LogStoreNode
@@ -15,6 +17,8 @@ from tests.unit.streaming.erasure_kit import Chats, files_below, holding
 import woodpecker as wp
 from woodpecker.base.host.filesystems import LOCAL_FILE_SYSTEMS
 from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.metadata import sqlite_rebuild
+from woodpecker.log.metadata.base import Record
 from woodpecker.log.metadata.objects import ObjectMetadata
 from woodpecker.log.metadata.sqlite import SqliteMetadata
 from woodpecker.log.rules import spares
@@ -25,6 +29,7 @@ from woodpecker.log.upkeep.retention import drop_trimmed
 from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming import Standalone
 
+GONE, KEPT = b"a removed value.", b"a value to keep."
 NAMES = [f"chat{number}" for number in range(8)]
 # Closing a file would drop the locks that SQLite holds on it, so another process searches.
 SEARCH = """
@@ -118,3 +123,67 @@ async def test_a_half_written_file_holds_a_scrub_up_until_it_is_old(tmp_path):
     await objects.scrub("log/")
     assert holding(files_below(tmp_path), [b"secret", b"kept"]) == ["log/archive/kept"]
     await objects.close()
+
+
+async def churned(store, count):
+    """Write records, and remove all with ``GONE`` in several rounds. Return the others."""
+    chance, kept = random.Random(0), {}
+    rounds = {f"stream/vc/{number:06}": chance.randrange(8) for number in range(count)}
+
+    async def put(key):
+        value = (GONE if rounds[key] else KEPT) * chance.randrange(1, 60)
+        kept[key] = Record(key=key, value=value, version=await store.put(key, value, expect=None))
+
+    await asyncio.gather(*map(put, rounds))
+    for number in range(1, 8):
+        gone = [kept.pop(key) for key in rounds if rounds[key] == number]
+        await asyncio.gather(*(store.remove(one.key, expect=one.version) for one in gone))
+    return kept
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_a_scrub_leaves_no_copy_of_a_value_that_sqlite_has_moved(is_older, tmp_path):
+    path = tmp_path / "metadata.sqlite"
+    store = SqliteMetadata(path, SystemRuntime())
+    kept = await churned(store, 4000)
+    if is_older:
+        with closing(sqlite3.connect(path, isolation_level=None)) as older:
+            older.executescript("PRAGMA secure_delete = OFF; PRAGMA user_version = 0")
+            older.execute("INSERT INTO record (key, value) VALUES ('a', ?)", (GONE * 99_999,))
+            older.execute("DELETE FROM record WHERE key = 'a'")
+    await store.scrub(["stream/vc/"])
+    assert await files_with(tmp_path, [GONE]) == []
+    assert await store.list("") == sorted(kept.values(), key=lambda one: one.key)
+    await store.close()
+
+
+async def test_other_calls_are_served_during_a_scrub_and_survive_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(sqlite_rebuild, "STEP_ROWS", 10)
+    first, second = (SqliteMetadata(tmp_path / "db", SystemRuntime()) for _ in range(2))
+    kept = await churned(first, 1600)
+    # The second scrub finds the work of one that was interrupted.
+    for is_interrupted in (True, False):
+        scrub, rounds = asyncio.create_task(first.scrub([])), 0
+        while not (scrub.done() or (is_interrupted and rounds == 5)):
+            store, rounds = (first, second)[rounds % 2], rounds + 1
+            old = kept.pop(next(iter(kept)))
+            key, value = f"new/{old.version}", b"%d" % rounds
+            changed = await store.put(old.key, b"changed", expect=old.version)
+            kept[key] = Record(
+                key=key, value=value, version=await store.put(key, value, expect=None)
+            )
+            await store.remove(old.key, expect=changed)
+        if is_interrupted:
+            assert scrub.cancel()
+            await asyncio.wait([scrub])
+    await scrub
+    assert rounds > 5
+    assert await files_with(tmp_path, [GONE]) == []
+    assert await second.list("") == sorted(kept.values(), key=lambda one: one.key)
+    # A version is never given twice, even if its record is gone.
+    highest = await first.put("last", b"", expect=None)
+    await first.remove("last", expect=highest)
+    await second.scrub([])
+    assert int(await first.put("last", b"", expect=None)) > int(highest)
+    await first.close()
+    await second.close()

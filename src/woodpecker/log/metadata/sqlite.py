@@ -86,8 +86,20 @@ class SqliteMetadata(LeasesAsRecords):
         await self._waits.wait(key, version, timeout_ms)
 
     async def scrub(self, prefixes: Sequence[str]) -> None:
-        """Rebuild the whole file without its old values. Other calls wait meanwhile."""
-        await self._write(RecordDatabase.scrub, joins=False)
+        """Rebuild the whole file without its old values. Other calls go on meanwhile."""
+        # A rebuild that began earlier may have copied values that were removed since.
+        await self._finish_rebuild()
+        await self._write(RecordDatabase.begin_rebuild, joins=False)
+        await self._finish_rebuild()
+        await self._write(RecordDatabase.empty_journal, joins=False)
+
+    async def _finish_rebuild(self) -> None:
+        while True:
+            began_ms = self._runtime.monotonic_ms()
+            if not await self._write(RecordDatabase.continue_rebuild, joins=False):
+                return
+            # Other processes only poll for the lock, so it must be free for half of the time.
+            await self._runtime.sleep_ms(self._runtime.monotonic_ms() - began_ms)
 
     async def close(self) -> None:
         if self._closed:

@@ -11,9 +11,10 @@
 """
 
 import os
+import shutil
 import sqlite3
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
@@ -21,17 +22,13 @@ from typing import NoReturn
 from woodpecker.base.host.directories import make_directory, sync_directory
 from woodpecker.base.host.permissions import FILE_MODE, fit_in
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.log.metadata import sqlite_rebuild
 from woodpecker.log.metadata.base import Record
 from woodpecker.log.metadata.sqlite_errors import translated
 from woodpecker.log.metadata.worker import Job, Outcome
 
 APPLICATION_ID = 0x57504D31  # "WPM1" in the file's header: a Woodpecker metadata database, format 1
-SCHEMA = """
-CREATE TABLE record (
-    version INTEGER PRIMARY KEY AUTOINCREMENT,
-    key TEXT NOT NULL UNIQUE,
-    value BLOB NOT NULL
-)"""
+ZEROED = 1  # as ``user_version``: its free pages hold zeros. Versions up to 0.7.0 left their bytes.
 CREATE = "INSERT OR IGNORE INTO record (key, value) VALUES (?, ?)"
 REPLACE = (
     "INSERT OR REPLACE INTO record (key, value) "
@@ -99,13 +96,42 @@ class RecordDatabase:
             self.wait_at_most(CHECKPOINT_BUSY_MS)
             self._db.execute("PRAGMA wal_checkpoint(FULL)").fetchone()
 
-    def scrub(self) -> None:
-        """Leave no replaced or removed value in the database or its journal.
-
-        ``secure_delete`` would miss what was deleted without it, and the copies of moved cells.
-        """
+    def begin_rebuild(self) -> None:
+        """Begin to move the records to fresh pages. Raises: also Unavailable if the disk is short."""
         with translated(self._path, writes=False):
-            self._db.execute("VACUUM")
+            pages, free, page_bytes, state = (
+                self._db.execute(f"PRAGMA {name}").fetchone()[0]
+                for name in ("page_count", "freelist_count", "page_size", "user_version")
+            )
+            # Half a copy would keep the disk full.
+            needed_bytes = (pages - 2 * free) * page_bytes
+            if needed_bytes > shutil.disk_usage(self._path.parent).free:
+                raise Unavailable(f"rebuilding {self._path} needs {needed_bytes:,} free bytes")
+            if state == ZEROED:
+                self._in_transaction(sqlite_rebuild.begin)
+            else:
+                self._db.execute("VACUUM")
+                self._db.execute(f"PRAGMA user_version = {ZEROED}")
+
+    def continue_rebuild(self) -> bool:
+        """Take one short step, and return False if no rebuild is under way."""
+        with translated(self._path, writes=False):
+            has_stepped = self._in_transaction(sqlite_rebuild.step)
+        self._checkpoint()
+        return has_stepped
+
+    def _in_transaction[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
+        self._db.execute("BEGIN IMMEDIATE")
+        try:
+            result = work(self._db)
+            self._db.execute("COMMIT")
+        finally:
+            self._roll_back()
+        return result
+
+    def empty_journal(self) -> None:
+        """Leave no old page in the journal."""
+        with translated(self._path, writes=False):
             is_busy, _, _ = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
         if is_busy:
             raise Unavailable(f"another process keeps reading {self._path}, and so its old values")
@@ -273,13 +299,15 @@ def _prepare_once(db: sqlite3.Connection, path: Path) -> None:
             " put the metadata on a local file system"
         )
     db.execute("PRAGMA synchronous = FULL")
+    db.execute("PRAGMA secure_delete = ON")
     db.execute("PRAGMA wal_autocheckpoint = 0")
     if ours:
         return
     db.execute("BEGIN IMMEDIATE")
     try:
         if not check_application(db, path):  # somebody may have been faster
-            db.execute(SCHEMA)
+            db.execute(sqlite_rebuild.SCHEMA.format("record"))
+            db.execute(f"PRAGMA user_version = {ZEROED}")
             db.execute(f"PRAGMA application_id = {APPLICATION_ID}")
         db.execute("COMMIT")
     except BaseException:
