@@ -11,6 +11,7 @@ from tests.kit.stream_model.conditions import CONDITIONS
 from tests.kit.stream_model.consumers import CONSUMERS
 from tests.kit.stream_model.cursors import CURSORS
 from tests.kit.stream_model.defaults import TOPIC_DEFAULTS
+from tests.kit.stream_model.erasure import ERASURE
 from tests.kit.stream_model.first_batches import FIRST_BATCHES
 from tests.kit.stream_model.groups import GROUPS
 from tests.kit.stream_model.growth import GROWTH
@@ -52,6 +53,7 @@ PARTS = (
     CONDITIONS,
     CATALOG,
     CHANNEL_LIFE,
+    ERASURE,
     RESTORES,
     STAMPS,
     LOGINS,
