@@ -28,6 +28,8 @@ from woodpecker.log.storage.local_files import TEMP_PREFIX
 from woodpecker.log.upkeep.retention import drop_trimmed
 from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming import Standalone
+from woodpecker.streaming.codec.records import broadcast
+from woodpecker.streaming.coordinator import erasing
 
 GONE, KEPT = b"a removed value.", b"a value to keep."
 NAMES = [f"chat{number}" for number in range(8)]
@@ -187,3 +189,14 @@ async def test_other_calls_are_served_during_a_scrub_and_survive_it(tmp_path, mo
     assert int(await first.put("last", b"", expect=None)) > int(highest)
     await first.close()
     await second.close()
+
+
+async def test_old_versions_of_a_broadcast_are_among_those_that_an_erasure_scrubs(tmp_path):
+    objects = LocalObjectStore(tmp_path, SystemRuntime())
+    store, key = ObjectMetadata(objects, SystemRuntime()), broadcast(1).path
+    await store.put(key, b"done", expect=await store.put(key, GONE, expect=None))
+    assert holding(files_below(tmp_path), [GONE])
+    await store.scrub(erasing.WITH_CONTENTS)
+    assert holding(files_below(tmp_path), [GONE]) == []
+    await store.close()
+    await objects.close()

@@ -1,7 +1,8 @@
 """After an erasure has returned, no byte of the store has the channel's messages or attributes [C1660]."""
 
 import asyncio
-from contextlib import asynccontextmanager
+import base64
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import pytest
@@ -18,7 +19,10 @@ from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.records import ERASURE
 from woodpecker.streaming.core import erasure
 from woodpecker.streaming.core.records import ErasureRecord
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.write.admission import Refuse
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node import unary_requests
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.requests import DeleteChannel, DescribeCluster
 
@@ -394,3 +398,22 @@ def test_a_pass_finishes_only_the_calls_from_before_it():
     record = erasure.with_pass(record, 2, 6_000_000)
     assert erasure.with_pass(record, 1, 2_000_000) == record
     assert erasure.waited_ms(record, 9_000_000) == 0
+
+
+@pytest.mark.parametrize("is_parked", [False, True])
+def test_a_broadcast_is_erased_with_the_last_of_its_channels(is_parked, monkeypatch):
+    payload = bytes(range(100, 160))
+    traces = [payload, base64.b64encode(payload)]
+
+    async def scenario(scene, _):
+        await scene.create("a", "b", "other")
+        with monkeypatch.context() as patch, suppress(wp.OutcomeUnknown):
+            if is_parked:
+                refusal = Refuse(refusal=Refusal(kind=ErrorCode.INVALID, message="no"))
+                patch.setattr(unary_requests, "judge_broadcast", lambda *_: refusal)
+            await scene.client.broadcast(["a", "b"], payload, key="news")
+        await scene.erase("a")
+        assert holding(scene.contents(), traces)
+        await scene.erase("b", scene.traces_of("b") + traces)
+
+    on_stores(Kind.OBJECT, scenario)

@@ -72,7 +72,7 @@ class _Task:
     def __init__(self, ticket: int, record: BroadcastRecord) -> None:
         self.ticket = ticket
         self.key = record.key
-        self.targets = frozenset(name for name, _ in record.targets)
+        self.targets = dict(record.targets)  # their vcids by name
         self.number = 0  # the broadcast's id, or 0 if it has none yet
         self.record: BroadcastRecord | None = None
         self.version: str | None = None
@@ -205,14 +205,40 @@ class BroadcastManager:
             raise _refused(
                 ErrorCode.INVALID, f"broadcast {request.key!r} is {info.state}, not parked"
             )
-        parked, decide = task.record, partial(_resumed, skip=request.skip)
+        await self._resume(task, skip=request.skip)
+        return _told(await self._follow(task))
+
+    async def end_those_without_channels(self) -> None:
+        """Return once no broadcast keeps a payload that is only for deleted channels.
+
+        Raises: Refused: LATER while one is unfinished. WoodpeckerError.
+        """
+        self._check_ready()
+        left = []
+        for task in [*self._tasks.values()]:
+            exist = await in_waves(self._exists, [*task.targets.items()], CHECKS_AT_ONCE)
+            state = task.record and task.record.state
+            if any(exist) or state is BroadcastState.DONE:
+                continue
+            left.append(task.number)
+            if state is BroadcastState.PARKED:
+                await self._resume(task, skip=False)  # which skips deleted channels
+        if left:
+            text = f"broadcast {left[0]} is unfinished: see `woodpecker broadcast list`"
+            raise _refused(ErrorCode.LATER, text)
+
+    async def _exists(self, target: tuple[str, int]) -> bool:
+        found = await self._channel(target[0])
+        return found is not None and found.vcid == target[1] and found.state is not Life.DELETED
+
+    async def _resume(self, task: _Task, *, skip: bool) -> None:
+        parked, decide = task.record, partial(_resumed, skip=skip)
         stored = await self._records.change(keys.broadcast(task.number), decide)
         # Another request may have resumed it meanwhile.
         if task.record is parked:
             task.store(stored)
             task.settled.clear()
             self._start(task, self._finish(task))
-        return _told(await self._follow(task))
 
     def _check(self, request: Broadcast) -> None:
         self._check_ready()

@@ -12,7 +12,15 @@ from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.log.metadata.base import scrub_records
 from woodpecker.log.rules.service_logs import may_be_hidden, may_be_used
 from woodpecker.log.upkeep.scrubbing import scrub_deleted, scrub_journals
-from woodpecker.streaming.codec.records import CATALOG, CUT, ERASURE, PCHANNELS, VCHANNELS
+from woodpecker.streaming.codec.records import (
+    BROADCASTS,
+    CATALOG,
+    CUT,
+    ERASURE,
+    PCHANNELS,
+    VCHANNELS,
+)
+from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
 from woodpecker.streaming.coordinator.channels import ChannelManager
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.owners import Owners
@@ -30,7 +38,7 @@ from woodpecker.streaming.requests.erasure import ScrubLog, ScrubState
 ASK_AGAIN_MS = 2_000  # for callers
 FIRST_LOOK_MS, LOOK_GROWTH, LAST_LOOK_MS = 500.0, 1.25, 10_000.0
 LOGS_AT_ONCE = 16
-WITH_ATTRIBUTES = (VCHANNELS.prefix, CATALOG, CUT.path)
+WITH_CONTENTS = (VCHANNELS.prefix, CATALOG, CUT.path, BROADCASTS.prefix)
 NOT_BEGUN = "the next pass has not begun yet"
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -59,6 +67,7 @@ class Erasures:
         owners: Owners,
         channels: ChannelManager,
         replicas: Replicas,
+        broadcasts: BroadcastManager,
         level: Callable[[], Awaitable[int]],
     ) -> None:
         self._records = context.records
@@ -68,6 +77,7 @@ class Erasures:
         self._owners = owners
         self._channels = channels
         self._replicas = replicas
+        self._broadcasts = broadcasts
         self._level = level
         self._record = ErasureRecord()
         self._calls: dict[tuple[str, str], _Call] = {}  # by channel and request id, oldest first
@@ -197,7 +207,8 @@ class Erasures:
         await self._until(self._scrub_deleted_logs)
         await self._until(partial(scrub_journals, self._hidden_logs.env, self._runtime.token()))
         await self._until(self._channels.purge_deleted)
-        await self._until(partial(scrub_records, self._records.store, WITH_ATTRIBUTES))
+        await self._until(self._broadcasts.end_those_without_channels)
+        await self._until(partial(scrub_records, self._records.store, WITH_CONTENTS))
         return moved_bytes
 
     async def _until[T](self, attempt: Callable[[], Awaitable[T]]) -> T:

@@ -113,8 +113,10 @@ class CoordinatorTerm:
             self.membership.all_statuses,
             self.publisher.connections,
         )
-        self.erasures = Erasures(context, owners, self.channels, self.replicas, self._level)
         self.broadcasts = BroadcastManager(context, owners)
+        self.erasures = Erasures(
+            context, owners, self.channels, self.replicas, self.broadcasts, self._level
+        )
         self._cuts = Cuts(context, owners, self.assigner.records, self.membership.is_writing)
         self.rebalancer = Rebalancer(
             context,
