@@ -134,7 +134,7 @@ _MESSAGES = (
     Part(
         "That a channel is finished",
         {"Fold": "finished"},
-        (_KEPT, _KEPT, Cell(Fate.KEPT, "The promotion copies it, unless it is forced."), _KEPT),
+        (_KEPT, _KEPT, Cell(Fate.KEPT, "A forced promotion goes by what the copier saw."), _KEPT),
     ),
     Part(
         "The time of a channel's last message",

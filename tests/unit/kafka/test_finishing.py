@@ -1,6 +1,7 @@
 """Kafka's producers are refused by a finished topic, but their open transactions end [C1801]."""
 
 import asyncio
+from contextlib import nullcontext
 
 import pytest
 from tests.unit.kafka.service_kit import batch
@@ -13,6 +14,7 @@ import woodpecker as wp
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.testing.virtual import on_virtual_time
+from woodpecker.tools.mirror import promotion
 
 
 def native(cluster):
@@ -67,6 +69,21 @@ async def test_a_mirror_is_finished_by_the_promotion_and_not_by_users():
             await here.finish()
         await pair.promote()
         await check_finished(here, ["a"])
+        assert not await (await pair.target.native.open_channel("t")).is_finished()
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+@on_virtual_time
+async def test_a_forced_promotion_keeps_a_finish_that_the_mirror_has_seen(is_running):
+    async with a_pair() as pair:
+        there = await pair.source.native.create_channel("chat")
+        await pair.source.connect().produce("chat", batch(b"a"))
+        async with pair.running() if is_running else nullcontext():
+            await there.finish()
+            await (asyncio.sleep(60) if is_running else pair.copy())
+        pair.brokers.clear()
+        await promotion.force(pair.mirrors, await pair.mirrors.topics())
+        await check_finished(await pair.target.native.open_channel("chat"), ["a"])
         assert not await (await pair.target.native.open_channel("t")).is_finished()
 
 

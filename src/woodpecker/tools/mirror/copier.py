@@ -10,7 +10,6 @@ from contextlib import suppress
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.waves import in_pool, together
 from woodpecker.errors import Conflict, Unavailable, WoodpeckerError
-from woodpecker.kafka.topics.topic_ids import FOREIGN, vcid_in
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.mirror.source import OFFSETS_PENDING, awaits_offsets, source_of
 from woodpecker.streaming.requests import ChangeChannel, Channel
@@ -379,12 +378,11 @@ class Copier:
         kept_ms, now_ms = settings.tombstones_kept_ms, self._link.runtime.now_us() // 1000
         if known := self._topics.get(topic.name):
             return known.watch.after_reading(kept_ms, now_ms)
-        cluster, _, topic_id = topic.id.rpartition("/")
         return Watch(
             kept_ms,
             since_ms=now_ms,
             read_ms=now_ms,
-            skips_markers=vcid_in(cluster, bytes.fromhex(topic_id)) != FOREIGN,
+            skips_markers=topic.is_woodpeckers,
             was_compacted=here is not None and policy_of(here.attributes).compact,
         )
 

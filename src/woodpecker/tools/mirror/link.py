@@ -26,18 +26,20 @@ from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.topic_attributes import settings_of
+from woodpecker.streaming.core.features import FINISHES
 from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.core.mirror.source import (
     ADDED,
     OFFSETS_PENDING,
     SERVERS,
+    SOURCE_FINISHED,
     WITHOUT_CUTS,
     MirrorSource,
     former_source_of,
     source_of,
 )
 from woodpecker.streaming.core.records import MOST_PARTITIONS
-from woodpecker.streaming.requests import Channel
+from woodpecker.streaming.requests import Channel, Locate
 from woodpecker.streaming.requests.mirror import MirroredPartition
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.tools.mirror.core.rules import (
@@ -112,7 +114,9 @@ class Link:
     ) -> Channel:
         """Create a topic's copy, or give it the source's partitions, settings and address."""
         count, servers = len(topic.partitions), self.source.servers
-        marks = (WITHOUT_CUTS,) if settings.has_grown else ()
+        marks = [WITHOUT_CUTS] if settings.has_grown else []
+        if not (here and SOURCE_FINISHED in here.attributes) and await self._must_finish(topic):
+            marks.append(SOURCE_FINISHED)
         if here is None:
             await self.check_mode(settings)
             new = create_request(
@@ -129,6 +133,14 @@ class Link:
             request = replace(request, partitions=count, force=True)
         is_needed = changed or request.attributes or request.partitions
         return await self.mirrors.change(request) if is_needed else here
+
+    async def _must_finish(self, topic: SourceTopic) -> bool:
+        if not await self.source.is_finished(topic):
+            return False
+        # A service that cannot finish channels would refuse even a forced promotion.
+        env, request = self.mirrors.environment, Locate(names=())
+        found = await ask_coordinator(env, request, "ask for the feature level")
+        return found.feature_level >= FINISHES
 
     async def pairs(self, topic: SourceTopic, here: Channel) -> Pairs:
         """Match the partitions that exist on both sides."""

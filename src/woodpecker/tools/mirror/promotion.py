@@ -9,7 +9,7 @@ from woodpecker.base.text import first_few
 from woodpecker.errors import Conflict, OutcomeUnknown, Unavailable
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.core.mirror.health import STOPPED
-from woodpecker.streaming.core.mirror.source import source_of
+from woodpecker.streaming.core.mirror.source import SOURCE_FINISHED, source_of
 from woodpecker.streaming.requests import ChangeChannel, Channel
 from woodpecker.streaming.requests.mirror import CopiedRange
 from woodpecker.tools.copies import Copy, left_behind
@@ -140,7 +140,7 @@ async def force(mirrors: Mirrors, topics: Sequence[Channel]) -> list[Promoted]:
     """Promote topics wherever they end, without asking their source."""
 
     async def make_writable(topic: Channel) -> Promoted:
-        topic = await mirrors.promote(topic, None)
+        topic = await mirrors.promote(topic, None, finish=SOURCE_FINISHED in topic.attributes)
         if STOPPED in dict(topic.attributes):
             await mirrors.change(ChangeChannel(name=topic.name, without=(STOPPED,)))
         states = await mirrors.describe(await mirrors.partitions(topic))

@@ -12,6 +12,7 @@ from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.kafka.admin.cluster import error_name
 from woodpecker.kafka.admin.routing import Router, metadata_request
 from woodpecker.kafka.api.configs import TOPIC
+from woodpecker.kafka.topics.topic_ids import FOREIGN, vcid_in
 from woodpecker.kafka.wire import groups_api, records_api, topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import READ_COMMITTED
@@ -65,6 +66,12 @@ class SourceTopic:
     id: str
     partitions: Sequence[SourcePartition]
     replication_factor: int
+
+    @property
+    def is_woodpeckers(self) -> bool:
+        """Whether its id shows that the source is a Woodpecker."""
+        cluster, _, topic_id = self.id.rpartition("/")
+        return vcid_in(cluster, bytes.fromhex(topic_id)) != FOREIGN
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,12 +138,7 @@ class Source:
     async def native_readers(self, name: str) -> ReaderFacts:
         """Return a topic's replicas and subscriptions. Kafka ignores keys that it does not know."""
         keys = [SAVED_REPLICAS, UNFINISHED_SUBSCRIPTIONS, HAS_BROADCAST_KEYS, IS_FINISHED]
-        asked = topics_api.AskedResource(
-            resource_type=TOPIC, resource_name=name, configuration_keys=keys
-        )
-        answer = await self.router.ask_any(topics_api.DescribeConfigsRequest(resources=[asked]))
-        require(answer.results[0].error_code, f"describe the readers of {name}")
-        values = {setting.name: setting.value for setting in answer.results[0].configs}
+        values = await self._values(name, keys)
         replicas = json.loads(values.get(SAVED_REPLICAS) or "[]")
         return ReaderFacts(
             saved_there=[(replica, partition) for replica, partition in replicas],
@@ -144,6 +146,20 @@ class Source:
             has_broadcast_keys=values.get(HAS_BROADCAST_KEYS) == "true",
             is_finished=values.get(IS_FINISHED) == "true",
         )
+
+    async def is_finished(self, topic: SourceTopic) -> bool:
+        """Return whether a topic takes no more messages, which only a Woodpecker's can."""
+        if not topic.is_woodpeckers or len(topic.partitions) != 1:
+            return False
+        return (await self._values(topic.name, [IS_FINISHED])).get(IS_FINISHED) == "true"
+
+    async def _values(self, name: str, keys: list[str]) -> dict[str, str | None]:
+        asked = topics_api.AskedResource(
+            resource_type=TOPIC, resource_name=name, configuration_keys=keys
+        )
+        answer = await self.router.ask_any(topics_api.DescribeConfigsRequest(resources=[asked]))
+        require(answer.results[0].error_code, f"describe the readers of {name}")
+        return {setting.name: setting.value for setting in answer.results[0].configs}
 
     # --- partitions that have one leader ---
 

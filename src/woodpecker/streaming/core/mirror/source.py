@@ -38,6 +38,8 @@ UNFINISHED_SUBSCRIPTIONS = "woodpecker.unfinished.subscriptions"
 # This one says whether a repeat of a broadcast would be recognized in the source, but not in a copy.
 HAS_BROADCAST_KEYS = "woodpecker.has.broadcast.keys"
 IS_FINISHED = "woodpecker.is.finished"
+# A copier gives a mirror this attribute, because a forced promotion cannot ask the source.
+SOURCE_FINISHED = ("woodpecker.mirror.source", "finished")
 
 ReplicaKey = tuple[str, int | None]
 """The name of a replica, and the one partition that it follows, or None if it follows all."""
@@ -85,7 +87,7 @@ def former_source_of(attributes: Iterable[tuple[str, str]]) -> MirrorSource | No
 def without_source(attributes: Attributes) -> Attributes:
     """Return the attributes of a topic after its promotion."""
     source = source_of(attributes)
-    dropped = (SERVERS, TOPIC_ID, OFFSETS_PENDING[0])
+    dropped = (SERVERS, TOPIC_ID, OFFSETS_PENDING[0], SOURCE_FINISHED[0])
     kept = {name: value for name, value in attributes if name not in dropped}
     return tuple((kept if source is None else kept | _as_former(source)).items())
 
