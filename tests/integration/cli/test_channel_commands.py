@@ -12,6 +12,8 @@ from tests.integration.streaming_kit import up
 from tests.processes import spawn
 from tests.unit.cli.kit import Cli
 
+from woodpecker.cli.common import confirming
+
 MAIN = [sys.executable, "-c", "from woodpecker.cli.main import main; main()"]
 
 
@@ -140,6 +142,27 @@ def test_channels_are_deleted_by_their_prefix_after_a_question(cli) -> None:
     assert "no channel starts with" in cli.fails(4, *delete, "tenant.", "--yes")
     assert cli.json(*delete, "tenant.", "--missing-ok")["deleted"] == []
     cli.ok("channel", "describe", "tenants")
+
+
+def test_a_deletion_by_prefix_names_the_holders(cli, channel, monkeypatch) -> None:
+    cli.ok("channel", "create", f"{channel}-free")
+    cli.ok("subscribe", channel, "mail", "--max", "3")
+    asked = []
+    monkeypatch.setattr(confirming, "can_ask", lambda: True)
+    monkeypatch.setattr("typer.confirm", lambda text, **_: asked.append(text))
+    assert len(cli.json("channel", "delete", "--prefix", channel)["deleted"]) == 2
+    assert asked[0].endswith(f"still needed by subscription mail of {channel}?")
+
+
+@pytest.mark.parametrize("change", ["--compact", "--expire-after-s=1s"])
+def test_a_change_for_an_earlier_channel_asks_nothing_about_its_successor(cli, change, tmp_path):
+    name = f"successor{change[:9]}"
+    cli.ok("channel", "create", name)
+    (tmp_path / "one").write_text("a\n")
+    cli.ok("produce", name, str(tmp_path / "one"))
+    time.sleep(1)  # the channel must really be this old
+    assert "--yes to remove" in cli.fails(3, "channel", "alter", name, change)
+    assert "created again" in cli.fails(4, "channel", "alter", name, change, "--if-number=999999")
 
 
 def test_a_compacted_channel_is_shown_without_ambiguity(cli, channel) -> None:

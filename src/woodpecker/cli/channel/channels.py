@@ -460,6 +460,7 @@ def alter(
             "nothing to change: give --partitions, --retention-age-s, --retention-bytes, --compact, "
             "--protected, --expire-after-s or --attribute"
         )
+    _check_number(session, name, None if yes else if_number)
     if not yes and (expire_after_s or protected is False or attributes):
         _confirm_expiry(session, name, expire_after_s, protected, attributes)
     if not yes and (retention_age_s or retention_bytes or compact is not None or attributes):
@@ -484,6 +485,20 @@ def alter(
         session.report(facts, f"changed channel {name}")
 
     with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)
+
+
+def _check_number(session: Session, name: str, number: int | None) -> None:
+    """Refuse a command for an earlier channel of this name before it asks about the present one."""
+    from woodpecker.streaming.client.locating import locate
+    from woodpecker.streaming.core.refusals import other_number
+
+    if number is None:
+        return
+    info, *_ = with_streaming(
+        session, lambda client: locate(client.environment, name), timeout_s=ASK_TIMEOUT_S
+    )
+    if info.vcid != number:
+        raise NotFound(other_number(name, info.vcid, number))
 
 
 def _confirm_expiry(
@@ -585,6 +600,8 @@ def delete(
     if confirming.can_ask() and not yes:
         from woodpecker.cli.channel.replicas import summary
 
+        if not (missing_ok or erase):
+            _check_number(session, name, if_number)
         found = with_admin(session, lambda admin: _replicas_of(admin.environment, name))
         for replica in found or ():
             print(f"This also deletes replica {summary(replica)}.", file=sys.stderr)

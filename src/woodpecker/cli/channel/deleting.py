@@ -5,7 +5,9 @@ from typing import Annotated
 import typer
 
 from woodpecker.base.text import counted, first_few
+from woodpecker.cli.common import confirming
 from woodpecker.cli.common.confirming import confirm
+from woodpecker.cli.common.holders import needed_in
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_streaming
 from woodpecker.errors import NotFound
@@ -29,7 +31,10 @@ def delete_under(
     )
     if names:
         which = f"{counted(len(names), 'channel')} ({first_few(names, SHOWN)})"
-        confirm(f"delete {which} with all messages and snapshots", yes=yes)
+        needed = ""
+        if confirming.can_ask() and not yes:
+            needed = with_streaming(session, lambda client: needed_in(client, names))
+        confirm(f"delete {which} with all messages and snapshots{needed}", yes=yes)
     elif not missing_ok:
         raise NotFound(f"no channel starts with {prefix!r}: see `woodpecker channel list`")
     elif erase:

@@ -49,7 +49,14 @@ from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, mar
 from woodpecker.streaming.core.features import FINISHES, needs_level
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
-from woodpecker.streaming.core.refusals import CONDITIONAL, FINISHED, ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.refusals import (
+    CONDITIONAL,
+    FINISHED,
+    ErrorCode,
+    Refusal,
+    Refused,
+    other_number,
+)
 from woodpecker.streaming.core.write.deleting import check_unmarked
 from woodpecker.streaming.metadata.features import KnownLevel, find_level
 from woodpecker.streaming.requests import (
@@ -569,10 +576,7 @@ def other_channel(record: VchannelRecord, vcid: int) -> Refused:
     """The refusal for a request that was meant for an earlier channel of this name."""
     if record.state is not Life.ACTIVE:
         return no_channel(record.name)
-    text = (
-        f"channel {record.name!r} has the number {record.vcid}, not {vcid}, so it may have been "
-        "deleted and created again; nothing was changed"
-    )
+    text = other_number(record.name, record.vcid, vcid)
     return Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text))
 
 

@@ -67,3 +67,11 @@ class Refused(Exception):
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(refusal.message)
         self.refusal = refusal
+
+
+def other_number(name: str, vcid: int, wanted: int) -> str:
+    """Say that a request was meant for an earlier channel of this name."""
+    return (
+        f"channel {name!r} has the number {vcid}, not {wanted}, so it may have been "
+        "deleted and created again; nothing was changed"
+    )
