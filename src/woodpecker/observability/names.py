@@ -243,6 +243,12 @@ class Gauge(Name):
         ("pchannel",),
         "that a leader remembers for conditional writes",
     )
+    STREAM_BATCH_OUTLINES = (
+        "stream_batch_outlines",
+        "batches",
+        ("pchannel",),
+        "large Kafka batches in which a native reader can resume without another scan",
+    )
     STREAM_EXTRA_CREDIT = (
         "stream_extra_credit_bytes",
         "bytes",

@@ -24,15 +24,18 @@ from tests.unit.kafka.reader_kit import (
 )
 from tests.unit.kafka.service_kit import a_service, produce_request
 from tests.unit.streaming.mirror_kit import Copier
+from tests.unit.streaming.node.test_metrics import Collector
 
 import woodpecker as wp
 from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.observability.names import Gauge
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.messages import read_partition
 from woodpecker.streaming.client.read import iceberg_source
 from woodpecker.streaming.codec.kafka_records import QUICK_RECORDS, OpenBatch
 from woodpecker.streaming.core.queues.records import Disposition, QueueSettings
+from woodpecker.streaming.member import Member
 from woodpecker.streaming.node.queues import payloads
 from woodpecker.streaming.node.queues.letters import read_letters
 from woodpecker.streaming.node.queues.queue import UNLIMITED
@@ -211,6 +214,20 @@ async def test_a_large_batch_is_scanned_once_for_all_pages():
                 assert [one.offset for one in page.messages] == [*range(first, first + 600)]
                 start = page.next
         assert scan.call_count == 1
+
+
+@on_virtual_time
+async def test_the_outlines_that_a_leader_keeps_are_shown(monkeypatch):
+    seen, gauge = Collector(), (Gauge.STREAM_BATCH_OUTLINES, "p0")
+    monkeypatch.setitem(Member.__init__.__kwdefaults__, "observer", seen)
+    async with a_service() as service:
+        await service.connect().create("t")
+        await plant(service, dense(12_000))
+        async for _ in (await service.native.open_channel("t")).consume("earliest", end="tail"):
+            pass
+        await asyncio.sleep(5)
+        assert seen.gauges[gauge] == 1
+    assert seen.gauges[gauge] == 0
 
 
 @pytest.mark.deep

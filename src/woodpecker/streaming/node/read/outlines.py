@@ -14,6 +14,11 @@ class Outlines:
     def __init__(self) -> None:
         self._kept: dict[tuple[int, int, bytes], Outline] = {}
 
+    @property
+    def size(self) -> int:
+        """The number of outlines that are kept."""
+        return len(self._kept)
+
     def open(self, unpacker: Unpacker, seq: int, tick: int, batch: bytes) -> Iterator[int]:
         """Yield the work of the steps that open the batch at this position."""
         # Compaction can put another batch at the same position, which then has another head.

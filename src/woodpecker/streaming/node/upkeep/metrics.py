@@ -273,6 +273,10 @@ class Counts:
         """Set the gauge of the keys that are remembered for conditional writes."""
         self._observer.gauge(Gauge.STREAM_RECENT_KEYS, count, pchannel=self._pchannel)
 
+    def show_outlines(self, count: int) -> None:
+        """Set the gauge of the outlines that are kept of large batches."""
+        self._observer.gauge(Gauge.STREAM_BATCH_OUTLINES, count, pchannel=self._pchannel)
+
     def show_queues(self, messages: Mapping[str, int], at_limit: int, copies_bytes: int) -> None:
         """Set the gauges of the queues. ``messages`` is by state."""
         gauge, pchannel = self._observer.gauge, self._pchannel
@@ -292,6 +296,7 @@ class Counts:
         self.show_sessions(0, 0)
         self.show_credit(0)
         self.show_recent_keys(0)
+        self.show_outlines(0)
         empty = Fold()
         self.show(
             empty, Ticks(last=0, limit=0, acked=0), RateState(), now_us=0, unsaved_bytes=0,

@@ -271,6 +271,7 @@ class Upkeep:
             leader.counts.show_disk(leader.disk.status, leader.disk.reserve_bytes)
             leader.counts.show_credit(leader.credits.extra_bytes)
             leader.counts.show_recent_keys(leader.key_tables.size)
+            leader.counts.show_outlines(leader.outlines.size)
             leader.counts.show(
                 leader.sequencer.fold,
                 leader.sequencer.ticks,
