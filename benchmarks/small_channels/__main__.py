@@ -16,6 +16,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import uvloop
 from benchmarks.memory.limit import Limit
 from benchmarks.small_channels.made_up import REAL, make_up
 
@@ -27,7 +28,9 @@ from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 
 MEMORY_BYTES = 2 << 30
 MESSAGES, MESSAGE_BYTES = 200, 100
-AT_ONCE, STEP = 128, 2_500
+AT_ONCE, STEP = 256, 2_500
+# A log admits about 70 new producers a second, and a single member would begin with one log.
+LOGS = 3
 PATIENCE_S = 900
 _BACKLOG = re.compile(r"^woodpecker_stream_archive_backlog_bytes\S* (\S+)$", re.MULTILINE)
 
@@ -56,7 +59,10 @@ class Member(ServerProcess):
             limit.around([*WOODPECKER, *words]),
             ready_url=f"http://{self.http}/readyz",
             data_dir=folder,
-            env={"WOODPECKER_STREAMING_MEMORY_BYTES": str(MEMORY_BYTES)},
+            env={
+                "WOODPECKER_STREAMING_MEMORY_BYTES": str(MEMORY_BYTES),
+                "WOODPECKER_STREAMING_PCHANNELS": str(LOGS),
+            },
             host=Host(is_tied=True),
         )
 
@@ -94,7 +100,7 @@ async def converse(client, numbers, *, may_exist=False):
 
 async def fill(member, client, first, end, progress):
     # An interrupted run may have written to the channels of its last step.
-    before_s, may_exist = member.cpu_s, progress.exists()
+    before_s, begun, may_exist = member.cpu_s, time.monotonic(), progress.exists()
     progress.write_text(str(first))
     for begin in range(first, end, STEP):
         numbers = iter(range(begin, done := min(begin + STEP, end)))
@@ -102,8 +108,10 @@ async def fill(member, client, first, end, progress):
         await asyncio.gather(*writers)
         may_exist = False
         progress.write_text(str(done))
-        if done % (10 * STEP) == 0:
-            say(f"  {done:,} channels, {member.cpu_s:.0f} s, {rss_mb(member.pid):.0f} MB")
+        if done % (2 * STEP) == 0:
+            times = f"{member.cpu_s:.0f} s, a wait of {time.monotonic() - begun:.0f} s"
+            memory = f"{rss_mb(member.pid):.0f} MB, at most {peak_rss_mb(member.pid):.0f} MB"
+            say(f"  {done:,} channels, {times}, {memory}")
     # The gauge is a few seconds old.
     await asyncio.sleep(10)
     async with asyncio.timeout(PATIENCE_S):
@@ -224,7 +232,7 @@ def main():
     parser.add_argument("--seconds", type=int, default=120, help="of each load; 0 only fills")
     options = parser.parse_args()
     with TemporaryDirectory(prefix="woodpecker-channels-") as temporary:
-        asyncio.run(under_limit(options, (options.dir or Path(temporary)).resolve()))
+        uvloop.run(under_limit(options, (options.dir or Path(temporary)).resolve()))
 
 
 if __name__ == "__main__":
