@@ -1,9 +1,9 @@
-"""A small run of ``python -m benchmarks.short_channels``."""
+"""Small runs of ``benchmarks.short_channels`` and ``benchmarks.turnover``."""
 
 from functools import partial
 
 import pytest
-from benchmarks import short_channels
+from benchmarks import short_channels, turnover
 
 from woodpecker.bench.distant.model import run_model
 
@@ -15,7 +15,7 @@ def test_concurrent_creations_share_their_writes():
 
 
 def test_channels_that_have_ended_leave_no_metadata():
-    work = partial(short_channels.turnover, channels=200, rounds=1)
+    work = partial(turnover.turnover, channels=200, rounds=1)
     (before, after), _ = run_model(work)
     assert (after["records"], after["notes"]) == (before["records"], before["notes"])
     # The head may still name the channels of the last change.
