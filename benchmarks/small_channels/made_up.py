@@ -1,8 +1,9 @@
-"""Makes a store of many channels in a minute, where really filling it takes half an hour.
+"""Makes a store of many channels in a minute, where really filling it takes an hour.
 
 A few channels are real. Each of the others gets a copy of a real one's record and note, and of its rows and
-its producer's session in the checkpoint. A member holds and loads the same as after a real fill,
-but the made-up channels have no bytes of their own, and must not be read or deleted.
+its producer's session in the checkpoint. A member loads the same as after a real fill, but needs
+less memory, because the copies share their numbers. The made-up channels have no bytes of their
+own, and must not be read or deleted.
 """
 
 import asyncio

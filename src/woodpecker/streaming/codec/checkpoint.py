@@ -22,6 +22,7 @@ from xxhash import xxh3_128
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
 from woodpecker.streaming.codec.rows import SLICES_AT, from_wire, to_wire
+from woodpecker.streaming.codec.shared_numbers import SharedNumbers
 from woodpecker.streaming.core.archive.kept import Marks
 from woodpecker.streaming.core.archive.records import ArchiveObject, Policy, Slice
 from woodpecker.streaming.core.batch_meta import TableLimits
@@ -233,10 +234,13 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
         wire = _decode(body)
         fold = Fold()
         fold.restore(msgspec.structs.asdict(wire))
+        numbers = SharedNumbers()
         for name, decode_row in _TABLES.items():
-            table = getattr(fold, name)
+            table, share = getattr(fold, name), numbers.for_table(name)
             for some in batched(getattr(wire, name), ROWS_A_STEP, strict=False):
-                if name in _PLAIN_TABLES:
+                if share is not None:
+                    table.update(share(map(decode_row, some)))
+                elif name in _PLAIN_TABLES:
                     table.update(map(decode_row, some))
                 else:
                     for key, row in map(decode_row, some):
@@ -250,7 +254,7 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
         yield from _decoding_objects(wire.archive_objects, fold)
         # The slices can now reuse the memory of these rows.
         wire.archive_objects = []
-        yield from _decoding_archives(wire.archives, fold)
+        yield from _decoding_archives(wire.archives, fold, numbers)
     except msgspec.MsgspecError as error:
         raise Corrupt(f"{where}: checkpoint: {error}", where=where) from error
     # The checksum does not cover the byte that names the format.
@@ -328,11 +332,15 @@ def _decoding_sessions(stored: list[msgspec.Raw], fold: Fold) -> Steps[None]:
     return in_chunks(stored, lambda some: fold.kafka_sessions.load(map(bytes, some)))
 
 
-def _decoding_archives(stored: list[msgspec.Raw], fold: Fold) -> Steps[None]:
+def _decoding_archives(
+    stored: list[msgspec.Raw], fold: Fold, numbers: SharedNumbers
+) -> Steps[None]:
     work = 0
     for raw in stored:
         is_small = len(raw) <= LARGE_ROW_BYTES
         vcid, archive = _decode_archive(raw) if is_small else (yield from _decoding_archive(raw))
+        if len(archive.slices) == 1:
+            vcid, archive = numbers.archive(vcid, archive)
         fold.archives[vcid] = archive
         work += _SLICES_A_ROW + len(archive.slices)
         if work >= SLICES_A_STEP:

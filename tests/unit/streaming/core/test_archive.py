@@ -125,6 +125,20 @@ def test_the_tables_survive_a_checkpoint_and_the_records_a_column():
     assert all(decode_column(encode_column(one.column)) == one.column for one in log.log)
 
 
+def test_the_rows_of_a_small_channel_share_their_numbers_after_a_checkpoint():
+    log = Pchannel(features=3)
+    log.create(1_000)
+    batch = log.send(log.asked(vcid=1_000, count=300))
+    change = extension(log, batch, slice_of(batch, 7))
+    log.control(ChangeArchives(objects=(ArchiveObject(7, 1, 0, 100),), extensions=(change,)))
+    stored = encode_checkpoint(log.fold)
+    fold = decode_checkpoint(stored)
+    assert (fold, encode_checkpoint(fold)) == (log.fold, stored)
+    ((vcid, row),), (session,) = fold.archives.items(), fold.sessions.values()
+    assert all(next(iter(table)) is vcid for table in (fold.vchannels, fold.offsets, fold.kept))
+    assert row.end_seq is row.slices[0].end_seq is session.results[0].end
+
+
 def test_the_largest_changes_are_split_into_records_that_fit_a_column():
     big = (1 << 63) - 1
     slices = [Slice(big - number, *[big] * 14, True) for number in range(archive.MOST_SLICES)]
