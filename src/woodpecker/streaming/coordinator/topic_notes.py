@@ -1,7 +1,6 @@
 """Keeps a note of each topic's record in the bucket. ``core/backup/topic_notes.py`` has the rules."""
 
 import asyncio
-from collections.abc import Iterable
 from weakref import WeakValueDictionary
 
 from woodpecker.base.runtime.waves import in_pool
@@ -9,7 +8,7 @@ from woodpecker.log.formats.records import digest_of
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
-from woodpecker.streaming.core.backup.topic_notes import NoteKey, content_of
+from woodpecker.streaming.core.backup.topic_notes import KnownNotes, NoteKey, content_of
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.stamps import in_time
@@ -31,7 +30,7 @@ class TopicNotes:
         self._due_ms = 0.0
         self._epoch = context.epoch
         self._catalog = catalog
-        self._notes: dict[int, tuple[NoteKey, ...]] = {}  # a set would take twice the memory
+        self._notes = KnownNotes()
         self._changed: dict[int, str] = {}  # the names of topics, by vcid
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._is_listed = False
@@ -95,23 +94,12 @@ class TopicNotes:
                 await self._runtime.sleep_ms(0)
         return due
 
-    def _change(
-        self, vcid: int, *, add: Iterable[NoteKey] = (), drop: NoteKey | None = None
-    ) -> None:
-        if keys := {*self._notes.get(vcid, ()), *add}.difference((drop,)):
-            self._notes[vcid] = tuple(keys)
-        else:
-            self._notes.pop(vcid, None)
-
     async def _list(self) -> None:
         listed = await list_notes(self._stamps)
         # This proves that none of the notes is a successor's.
         await self._catalog.confirm_all("")
         for vcid, keys in listed.items():
-            if vcid in self._notes:
-                self._change(vcid, add=keys)
-            else:
-                self._notes[vcid] = keys
+            self._notes.change(vcid, add=keys)
             self._epoch = max(self._epoch, max(keys).epoch)
             # The catalog lacks a damaged record, whose note is then the only copy.
             if not self._records.unreadable:
@@ -134,24 +122,24 @@ class TopicNotes:
             return False  # its tombstone follows, and then the notes are deleted
         content = self._content(vcid, name)
         wanted = [] if content is None else [digest_of(content)]
-        return [key.digest for key in self._notes.get(vcid, ())] != wanted
+        return [key.digest for key in self._notes.of(vcid)] != wanted
 
     async def _write(self, vcid: int, name: str) -> None:
         async with self._turns.setdefault(vcid, asyncio.Lock()):
-            content, last = self._content(vcid, name), max(self._notes.get(vcid, ()), default=None)
+            content, last = self._content(vcid, name), max(self._notes.of(vcid), default=None)
             if content is None or (last is not None and last.digest == digest_of(content)):
                 return
             number = 1 if last is None else last.number + 1
             key = NoteKey(vcid, self._epoch, number, self._stamps.number, digest_of(content))
             # A write that fails may still arrive, so its number is taken, but its content is due.
             unsure = key._replace(digest="")
-            self._change(vcid, add=[unsure])
+            self._notes.change(vcid, add=[unsure])
             self._changed[vcid] = name
             await self._bucket.note_topic(key.path, content)
-            self._change(vcid, add=[key], drop=unsure)
+            self._notes.change(vcid, add=[key], drop=unsure)
 
     def _old(self, vcid: int, name: str) -> list[NoteKey]:
-        keys = sorted(self._notes.get(vcid, ()))
+        keys = sorted(self._notes.of(vcid))
         if self._content(vcid, name) is None:
             return keys
         return keys[:-1] if keys and keys[-1].digest else []
@@ -161,4 +149,4 @@ class TopicNotes:
             await self._stamps.objects.delete(paths)
         for key in keys:
             self._may_have_strays |= not key.digest
-            self._change(key.vcid, drop=key)
+            self._notes.change(key.vcid, drop=key)

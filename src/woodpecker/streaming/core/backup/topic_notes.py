@@ -10,6 +10,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
+from msgspec import msgpack
+
 from woodpecker.streaming.core.channels.reconciling import ALIVE
 from woodpecker.streaming.core.channels.recovering import Found
 from woodpecker.streaming.core.records import Life, VchannelRecord
@@ -36,6 +38,32 @@ class NoteKey(NamedTuple):
     def path(self) -> str:
         """The key of the object."""
         return PREFIX + "-".join(map(str, self))
+
+
+_decode_keys = msgpack.Decoder(tuple[NoteKey, ...]).decode
+
+
+class KnownNotes:
+    """Holds the keys of notes by vcid. Packed, they take a third of the memory."""
+
+    def __init__(self) -> None:
+        self._packed: dict[int, bytes] = {}
+
+    def __contains__(self, vcid: int) -> bool:
+        return vcid in self._packed
+
+    def of(self, vcid: int) -> tuple[NoteKey, ...]:
+        """Return the keys of a topic's notes, in no order."""
+        return _decode_keys(self._packed[vcid]) if vcid in self else ()
+
+    def change(
+        self, vcid: int, *, add: Iterable[NoteKey] = (), drop: NoteKey | None = None
+    ) -> None:
+        """Add and remove keys of one topic."""
+        if keys := {*self.of(vcid), *add}.difference((drop,)):
+            self._packed[vcid] = msgpack.encode(keys)
+        else:
+            self._packed.pop(vcid, None)
 
 
 def by_topic(paths: Iterable[str]) -> dict[int, set[NoteKey]]:
