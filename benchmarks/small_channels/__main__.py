@@ -147,6 +147,15 @@ async def chat(client, seconds):
             await asyncio.sleep(1)
 
 
+async def fill_caches(client):
+    channel = await client.create_channel("bulk", exist_ok=True)
+    payload = random.Random(0).randbytes(1 << 19)
+    async with channel.producer() as producer:
+        for _ in range(MEMORY_BYTES // 2 // len(payload) // 16):
+            await producer.send_many([payload] * 16)
+    await client.delete_channel("bulk")
+
+
 async def status(member):
     words = ["--store", member.store, "status"]
     process = await asyncio.create_subprocess_exec(*WOODPECKER, *words, stdout=-1, stderr=-2)
@@ -207,6 +216,8 @@ async def measure(options, folder, limit):
         await timed(member, "metrics", asyncio.to_thread(member.metrics))
         await look_around(member, client)
         say(f"peak memory since the restart: {peak_rss_mb(member.pid):.0f} MB")
+        await timed(member, "a gigabyte for one channel", fill_caches(client))
+        say(f"peak memory with full caches: {peak_rss_mb(member.pid):.0f} MB")
 
 
 async def under_limit(options, folder):

@@ -59,6 +59,7 @@ class Purpose(StrEnum):
     SESSIONS = "sessions"  # of Kafka's producers
     SNAPSHOTS = "snapshots"  # the parts that replicas save and load
     RECENT_KEYS = "recent_keys"  # for conditional writes
+    CHANNELS = "channels"  # their records and their rows in the tables
 
 
 # With all parts full, the budget is exceeded by three quarters. ``server/memory.py`` leaves room.
@@ -76,6 +77,10 @@ SHARES = {
     Purpose.SNAPSHOTS: 1 / 8,
     Purpose.RECENT_KEYS: 1 / 16,
 }
+# Channels have no part, because nothing can wait for their memory. They only displace the caches.
+BESIDE_CACHES = (*SHARES, Purpose.CHANNELS)
+CHANNEL_BYTES = 4_500  # measured with ``benchmarks.small_channels`` while it fills a store
+UNCOUNTED_CHANNELS = 1_000  # so many fit into the room that a process has beside its budget
 # Without any cache, every reader would fetch the same bytes from the store.
 LEAST_CACHE_SHARE = 1 / 16
 POOL_SHARE, POOL_MOST_BYTES = 1 / 4, 512 << 20
@@ -107,6 +112,11 @@ def part_bytes(budget_bytes: int, purpose: Purpose) -> int:
 def cache_bytes(budget_bytes: int, used_bytes: int) -> int:
     """Return how much caches may hold while all other purposes use ``used_bytes``."""
     return max(budget_bytes - used_bytes, int(budget_bytes * LEAST_CACHE_SHARE))
+
+
+def channel_bytes(channels: int) -> int:
+    """Return how much of the budget the channels in a process's logs take."""
+    return CHANNEL_BYTES * max(0, channels - UNCOUNTED_CHANNELS)
 
 
 def pool_bytes(budget_bytes: int, used_bytes: int) -> int:

@@ -82,13 +82,13 @@ class MemoryBudget:
     @property
     def cache_bytes(self) -> int:
         """How much the caches may hold now."""
-        used_bytes = sum(map(self._held_bytes, rules.SHARES))
+        used_bytes = sum(map(self._held_bytes, rules.BESIDE_CACHES))
         return rules.cache_bytes(self.limit_bytes, used_bytes + self._spare_bytes())
 
     @property
     def pool_bytes(self) -> int:
         """How much the pool of buffers may hold now."""
-        return rules.pool_bytes(self.limit_bytes, sum(map(self._held_bytes, rules.SHARES)))
+        return rules.pool_bytes(self.limit_bytes, sum(map(self._held_bytes, rules.BESIDE_CACHES)))
 
     @property
     def is_unreserved(self) -> bool:

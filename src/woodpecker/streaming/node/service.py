@@ -24,7 +24,7 @@ from woodpecker.streaming.core.archive.pacing import most_uploads
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.owner import State
 from woodpecker.streaming.core.features import FIRST, LEVEL
-from woodpecker.streaming.core.memory import LARGE_COPIES, Purpose, part_bytes
+from woodpecker.streaming.core.memory import LARGE_COPIES, Purpose, channel_bytes, part_bytes
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.slots import Holders
@@ -246,6 +246,7 @@ class StreamingNode:
         meters[Purpose.REQUESTS].append(self._queued_bytes)
         meters[Purpose.SESSIONS].append(self._context.sessions.held_bytes)
         meters[Purpose.RECENT_KEYS].append(self._context.keys.held_bytes)
+        meters[Purpose.CHANNELS].append(self._channel_bytes)
 
     def _new_session(
         self, records: StreamRecords, runtime: Runtime, settings: StreamSettings
@@ -328,6 +329,10 @@ class StreamingNode:
     def memory(self) -> MemoryBudget:
         """The node's budget of memory, which its Kafka port shares."""
         return self._context.budget.memory
+
+    def _channel_bytes(self) -> int:
+        leaders = [leader for owner in self._owners.values() if (leader := owner.serving)]
+        return channel_bytes(sum([len(leader.sequencer.fold.vchannels) for leader in leaders]))
 
     def _queued_bytes(self) -> int:
         """Return what waits for the logs, apart from what transfers and Kafka's requests count."""

@@ -8,7 +8,7 @@ from tests.unit.streaming.node.kit import consume, one_node, produce
 from tests.unit.streaming.node.test_archive_reading import archive_all, shared_log
 
 from woodpecker.streaming import frames
-from woodpecker.streaming.core.memory import STALL_MS
+from woodpecker.streaming.core.memory import CHANNEL_BYTES, STALL_MS, UNCOUNTED_CHANNELS
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.memory import Reservation
 from woodpecker.streaming.node.read.consumer import ServedConsumer
@@ -78,6 +78,20 @@ async def test_caches_shrink_before_anybody_waits():
         await asyncio.sleep(0.01)
         assert 20_000 < member.leader.tail.size_bytes <= 34_000
         reservation.release()
+
+
+@on_virtual_time
+async def test_caches_make_room_for_many_channels():
+    budget_bytes = 100 * CHANNEL_BYTES
+    async with one_node(budget_bytes=budget_bytes) as (cluster, member):
+        producing = await produce(cluster, member)
+        for _ in range(150):
+            await producing.put(bytes(4_000))
+        assert member.leader.tail.size_bytes > 0.8 * budget_bytes
+        vcids = range(100, 100 + UNCOUNTED_CHANNELS + 75)
+        await asyncio.gather(*(cluster.create(member, vcid) for vcid in vcids))
+        await producing.put(bytes(4_000))
+        assert 0 < member.leader.tail.size_bytes <= 0.25 * budget_bytes
 
 
 @on_virtual_time

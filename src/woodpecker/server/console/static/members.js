@@ -96,7 +96,7 @@ export function MembersPage() {
             ["Responses", held("responses", "light_responses", "large_responses"), "number"],
             ["Read-ahead", held("read_ahead"), "number"],
             ["Background", held("archiving", "tidying", "transfers", "snapshots"), "number"],
-            ["Sessions", held("sessions", "recent_keys"), "number"],
+            ["Tables", held("channels", "sessions", "recent_keys"), "number"],
           ]}
         />`}
     `}
