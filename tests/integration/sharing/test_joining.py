@@ -11,11 +11,13 @@ from pathlib import Path
 import aiohttp
 import pytest
 from tests.integration.sharing.kit import here, payloads_of, send, until
+from tests.kit.servers.fault_proxy import Fault, FaultProxy, FaultRule
 from tests.processes import COMMAND, output_of, running_async
 
 import woodpecker as wp
 from woodpecker.base.host.ports import free_port
 from woodpecker.streaming import Standalone
+from woodpecker.streaming.sharing import socket_of
 
 
 @pytest.fixture
@@ -168,3 +170,23 @@ async def test_a_guests_replica_saves_and_follows_across_a_takeover(url):
                 await first.aclose()
                 await replica.wait_for(await send(rows, b"after"))
             assert [message.payload for message in applied] == [b"before", b"after"]
+
+
+async def test_another_endpoint_has_another_socket_and_a_guest_must_be_able_to_write(
+    bucket, seaweed
+):
+    proxy = FaultProxy(seaweed.endpoint)
+    await proxy.start()
+    url = bucket.replace(seaweed.endpoint, proxy.endpoint)
+    try:
+        async with here(url) as service, wp.connect(bucket) as direct, wp.connect(url) as store:
+            assert service.address == f"unix:{socket_of(store.environment)}"
+            assert socket_of(direct.environment) != socket_of(store.environment)
+            proxy.add(
+                FaultRule(fault=Fault.REFUSE_503, methods=("PUT",), error=(403, "AccessDenied"))
+            )
+            with pytest.raises(wp.InvalidRequest, match=r"(?i)denied"):
+                await Standalone(store).__aenter__()
+            proxy.clear()
+    finally:
+        await proxy.stop()
