@@ -157,11 +157,11 @@ class ErasureModel(Model[State]):
             yield "the pass is noted", state._replace(record=record, step=None, asked=0)
         elif leader.reached >= step or not (rules.repeats_stages or leader.asked_at >= 0):
             yield "the log says that it has finished the stage", state._replace(step=step + 1)
-        elif (channels := self._after(Stage(leader.reached + 1), state)) is not None:
+        elif (left := self._after(Stage(leader.reached + 1), state)) is not None:
             reached = leader.reached + 1
             clean_at = rules.clean_at(state) if reached == Stage.FREE else -1
             after = state._replace(leader=leader._replace(reached=reached, clean_at=clean_at))
-            yield f"the log finishes {Stage(reached).name}", after._replace(channels=channels)
+            yield f"the log finishes {Stage(reached).name}", after._replace(channels=left)
 
     def _after(self, stage: Stage, state: State) -> tuple[Channel, ...] | None:
         """Return the channels after a stage of their log, or None while it must wait."""
