@@ -44,13 +44,17 @@ class SharedNumbers:
 
     def archive(self, vcid: int, archive: Archive) -> tuple[int, Archive]:
         """Return the row of an archive that has one slice."""
-        share = self._share
-        end_seq, end_offset, clean_offset, size_bytes, (only,), *rest = astuple(archive)
-        fields = astuple(only)
-        numbers = fields[:_NUMBERS_OF_SLICE]
-        slices = (Slice(*map(share, numbers, numbers, strict=True), *fields[_NUMBERS_OF_SLICE:]),)
-        numbers = end_seq, end_offset, clean_offset, size_bytes
-        return share(vcid, vcid), Archive(*map(share, numbers, numbers, strict=True), slices, *rest)
+        only = Slice(*self._fields(archive.slices[0], _NUMBERS_OF_SLICE))
+        fields = self._fields(archive, rows.SLICES_AT)
+        fields[rows.SLICES_AT] = (only,)
+        return self._share(vcid, vcid), Archive(*fields)
+
+    def _fields(self, row: Archive | Slice, numbers: int) -> list[Any]:
+        """Return the fields of a row that begins with so many numbers."""
+        fields = list(astuple(row))
+        first = fields[:numbers]
+        fields[:numbers] = map(self._share, first, first, strict=True)
+        return fields
 
     def _with_keys[V](self, found: Rows[int, V]) -> Rows[int, V]:
         return [(self._share(vcid, vcid), row) for vcid, row in found]
