@@ -105,6 +105,8 @@ def _with_tuples(value: Any) -> Any:  # noqa: ANN401  any decoded value
     if kind is list or kind is tuple:
         is_plain = not value or (kind is list and type(value[0]) in (int, bytes, str))
         return tuple(value if is_plain else map(_with_tuples, value))
+    if kind is dict:
+        return {key: _with_tuples(one) for key, one in value.items()}
     if kind not in _KEEP_LISTS and (names := _fields_of(kind)):
         assign = structs.force_setattr if isinstance(value, Struct) else object.__setattr__
         for name in names:
