@@ -16,6 +16,8 @@ from tests.kit.servers.certificates import make_certificates
 from woodpecker.base.host.rendezvous import Rendezvous, socket_for
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.base.security.credentials import Access
+from woodpecker.observability.base import SILENT
+from woodpecker.observability.levels import Levels
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.requests.base import Service
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
@@ -67,7 +69,8 @@ class GrpcPlace:
 
 
 class LocalPlace:
-    def __init__(self, name):
+    def __init__(self, name, observer=SILENT):
+        self._levels = Levels(observer)
         self._paths = (socket_for(f"{name} {number}") for number in itertools.count())
         self.places = []
 
@@ -75,7 +78,7 @@ class LocalPlace:
         place = Rendezvous(Path(address.removeprefix("unix:")) if address else next(self._paths))
         self.places.append(place)
         place.enter()
-        server = LocalServer(SystemRuntime(), place.listen(), services)
+        server = LocalServer(SystemRuntime(), place.listen(), services, self._levels)
         server.address = f"unix:{place.path}"
         server.start()
         return server

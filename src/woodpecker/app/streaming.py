@@ -85,12 +85,16 @@ def connect(
         token=token,
         token_file=token_file,
     )
-    given = service_addresses(addresses)
+    given = list(dict.fromkeys(service_addresses(addresses)))
     name = name or _default_name()
     runtime = runtime or SystemRuntime()
     dialer: Dialer
-    if len(given) == 1 and given[0].startswith(LOCAL_SCHEME):
-        dialer = LocalDialer(runtime, given[0])
+    if local := [address for address in given if address.startswith(LOCAL_SCHEME)]:
+        if len(given) > 1:
+            raise InvalidRequest(
+                f"{local[0]} is the address of a whole service: give no other address with it"
+            )
+        dialer = LocalDialer(runtime, local[0])
     else:
         dialer = make_dialer(runtime, access, tokens=token if callable(token) else None)
     return StreamingClient(dialer, given, timeout_s=timeout_s, name=name, runtime=runtime)

@@ -231,6 +231,18 @@ class Gauge(Name):
         (),
         "gRPC connections to other members that this process keeps",
     )
+    STREAM_LOCAL_CONNECTIONS = (
+        "stream_local_connections",
+        "connections",
+        (),
+        "connections to the Unix socket of a Standalone that is the host",
+    )
+    STREAM_LOCAL_CALLS = (
+        "stream_local_calls",
+        "calls",
+        (),
+        "calls that have come through that socket and still run",
+    )
     STREAM_RATE_STATE = (
         "stream_rate_state",
         "0 to 2",

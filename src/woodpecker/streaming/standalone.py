@@ -230,7 +230,7 @@ class Standalone:
         async with AsyncExitStack() as parts:
             parts.push_async_callback(network.serve(address, member.services).close)
             if self._party is not None:
-                server = LocalServer(env.runtime, self._party.listen(), member.services)
+                server = LocalServer(env.runtime, self._party.listen(), member.services, env.levels)
                 parts.push_async_callback(server.close)
             parts.push_async_callback(member.stop)
             if terms.kafka_port is not None:

@@ -12,35 +12,73 @@ from typing import Any
 
 from msgspec import Raw
 
+from woodpecker.base.host.machine import open_files_limit
 from woodpecker.base.host.rendezvous import may_visit
 from woodpecker.base.runtime.forks import withhold_from_children
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scope import Scope
+from woodpecker.observability.levels import Level, Levels
+from woodpecker.observability.names import Gauge
 from woodpecker.streaming.auth.authorizer import INSIDE, PRINCIPAL
-from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import CONNECTION
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.transport import local_frames
 from woodpecker.streaming.transport.direct import Direct
+from woodpecker.streaming.transport.grpc_settings import DEFAULTS
 from woodpecker.streaming.transport.local_stream import MAX_FRAME_BYTES, ServerEnd, checked
 from woodpecker.streaming.transport.services import Services, StreamKind, failed
 
 CALLS = "Calls"  # numbered requests and replies follow
 WATCH = "Watch"  # the host repeats this word, and the connection then lasts as long as it serves
 PURPOSE_BYTES = 32
-CALLS_AT_ONCE = 10_000  # on one connection, which is not read while it has so many
+CALLS_AT_ONCE = 10_000  # of all connections, which are not read while so many run
+MOST_CONNECTIONS = DEFAULTS.connection_streams  # each stream has one
+# A connection takes two descriptors, and the store and the program need some too.
+FILES_EACH, FILES_SHARE = 2, 0.75
+# The rest is kept for calls and new guests, and to tell further streams why they are refused.
+STREAMS_SHARE = 0.875
 ACCEPT_PAUSE_MS = 100
+
+
+def _most_connections() -> int:
+    return min(MOST_CONNECTIONS, int(open_files_limit() * FILES_SHARE) // FILES_EACH)
+
+
+class _Tasks:
+    """Counts running tasks, and shows their number in a gauge while there are any."""
+
+    def __init__(self, level: Level) -> None:
+        self._level = level
+        self._count = 0
+
+    def count(self) -> int:
+        return self._count
+
+    def add(self, task: asyncio.Task[None]) -> None:
+        self._count += 1
+        (self._level.add if self._count == 1 else self._level.report)(self.count)
+        task.add_done_callback(self._end)
+
+    def _end(self, _: object) -> None:
+        self._count -= 1
+        (self._level.report if self._count else self._level.remove)(self.count)
 
 
 class LocalServer:
     """Serves from ``start`` until ``close``. It owns the listening socket."""
 
-    def __init__(self, runtime: Runtime, listener: socket.socket, services: Services) -> None:
+    def __init__(
+        self, runtime: Runtime, listener: socket.socket, services: Services, levels: Levels
+    ) -> None:
         self._runtime = runtime
         self._listener = listener
         self._services = services
         self._scope = Scope(runtime)
         self._numbers = count(1)
+        self._connections = _Tasks(levels.of(Gauge.STREAM_LOCAL_CONNECTIONS))
+        self._calls = _Tasks(levels.of(Gauge.STREAM_LOCAL_CALLS))
+        self._room = asyncio.Semaphore(CALLS_AT_ONCE)
 
     def start(self) -> None:
         """Accept connections, including those that are waiting."""
@@ -54,6 +92,8 @@ class LocalServer:
     async def _accept(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
+            while self._connections.count() >= _most_connections():
+                await self._runtime.sleep_ms(ACCEPT_PAUSE_MS)
             try:
                 sock, _ = await loop.sock_accept(self._listener)
             except OSError:  # usually too many open files
@@ -61,6 +101,7 @@ class LocalServer:
                 continue
             withhold_from_children(sock)
             task = self._scope.background(self._serve(sock), "serve a local process")
+            self._connections.add(task)
             # A task that is cancelled before its start runs no cleanup of its own.
             task.add_done_callback(lambda _, sock=sock: sock.close())  # type: ignore[misc]
 
@@ -100,6 +141,7 @@ class LocalServer:
 
     async def _work(self, kind: StreamKind, end: ServerEnd) -> None:
         try:
+            self._require_room()
             await self._services.stream(kind)(end)
             end.finish(None)
         except Refused as error:
@@ -107,17 +149,26 @@ class LocalServer:
         except Exception as error:  # noqa: BLE001  the client gets an error, and the cause is logged
             end.finish(failed(kind, error))
 
+    def _require_room(self) -> None:
+        """Raises: Refused(UNAVAILABLE): no further stream fits."""
+        if (held := self._connections.count()) > _most_connections() * STREAMS_SHARE:
+            is_for_files = _most_connections() < MOST_CONNECTIONS
+            remedy = "raise its limit on open files (ulimit -n)" if is_for_files else "run a server"
+            text = f"the service's host has {held} connections: close some clients, or {remedy}"
+            raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
+
     async def _serve_calls(self, direct: Direct) -> None:
-        room = asyncio.Semaphore(CALLS_AT_ONCE)
         while True:
-            await room.acquire()
             try:
                 number, data = local_frames.split_number(await direct.read(MAX_FRAME_BYTES))
             except ValueError:
                 return
+            data = data.copy()
+            await self._room.acquire()
             # As in memory, a request runs to its end even if its caller has left.
-            task = self._scope.background(self._answer(direct, number, data.copy()), "answer")
-            task.add_done_callback(lambda _: room.release())
+            task = self._scope.background(self._answer(direct, number, data), "answer")
+            task.add_done_callback(lambda _: self._room.release())
+            self._calls.add(task)
 
     async def _answer(self, direct: Direct, number: int, data: Raw) -> None:
         try:

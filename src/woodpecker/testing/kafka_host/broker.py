@@ -110,7 +110,7 @@ class Broker:
         await self._service.enter_async_context(service)
         self._services = service.services()
         if self._native is not None:
-            self._native.serve(self._store.environment.runtime, self._services, self._service)
+            self._native.serve(self._store.environment, self._services, self._service)
         self._relay.target, self._context = (HOST, port.port), port.context
         self._context.authorizer.super_users = self._options.super_users
         # A client that finds no leader yet would back off for much longer than this takes.
@@ -141,7 +141,7 @@ class Broker:
                 native = NativeSocket()
                 try:
                     await native.listen(self._parts)
-                    native.serve(self._store.environment.runtime, self._services, self._service)
+                    native.serve(self._store.environment, self._services, self._service)
                 except OSError as error:
                     raise Unavailable(f"the test broker cannot open its socket: {error}") from error
                 self._native = native

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 
 from woodpecker.base.host.rendezvous import Rendezvous, socket_for
-from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.log.environment import Environment
 from woodpecker.streaming.ports import LOCAL_SCHEME
 from woodpecker.streaming.transport.local_server import LocalServer
 from woodpecker.streaming.transport.services import Services
@@ -29,9 +29,10 @@ class NativeSocket:
         relay = Relay(str(self._back), listener=listener, make_socket=make_socket)
         self.relay = await parts.enter_async_context(relay)
 
-    def serve(self, runtime: Runtime, services: Services, parts: AsyncExitStack) -> None:
+    def serve(self, env: Environment, services: Services, parts: AsyncExitStack) -> None:
         """Answer the relay until ``parts`` ends. Raises: OSError."""
-        server = LocalServer(runtime, _listen(Rendezvous(self._back), parts), services)
+        listener = _listen(Rendezvous(self._back), parts)
+        server = LocalServer(env.runtime, listener, services, env.levels)
         parts.push_async_callback(server.close)
         server.start()
 
