@@ -1,10 +1,11 @@
-"""The values of the choice "service": the processes of ``woodpecker up`` that serve one store."""
+"""The values of the choice "service": the processes that serve one store."""
 
 import asyncio
 import json
 import os
 import shutil
 import signal
+import sys
 import time
 from functools import partial
 from pathlib import Path
@@ -139,6 +140,53 @@ class ThreeWithOneDead(ThreeMembers):
         (victim,) = (member for member in self.servers if member.name == owners[log])
         asyncio.run(victim.kill())
         self.dead.append(victim)
+
+
+class Shared(Service):
+    """Two processes of an application, and no server.
+
+    Native clients and commands come through the Unix socket, as those of a guest do. The host
+    changes at each check, when it leaves, and at the disturbance, when it is killed.
+    """
+
+    def __init__(self, directory, location, flags):
+        assert not flags, "an application has no flags of a server"
+        super().__init__(location, [], flags)
+        program, kafka = Path(__file__).with_name("application.py"), free_port()
+        argv = [sys.executable, "-P", str(program), *location.flags, f"--kafka-port={kafka}"]
+        for name in ("first", "second"):
+            http = free_port()
+            process = ServerProcess(
+                [*argv, f"--http-port={http}"],
+                ready_url=f"http://127.0.0.1:{http}",
+                data_dir=directory / name,
+            )
+            process.kafka, process.http = f"127.0.0.1:{kafka}", f"127.0.0.1:{http}"
+            self.servers.append(process)
+
+    def start(self):
+        super().start()
+        for process in self.servers:
+            process.channels, _ = json.loads(self.page(process, "/"))
+
+    def check(self, day):
+        self._replace_the_host(_stop, exit_code=0)
+
+    def disturb(self, day):
+        self._replace_the_host(ServerProcess.kill, exit_code=-signal.SIGKILL)
+
+    def _replace_the_host(self, end, exit_code):
+        """It starts again at once, as a web server's worker does, and is then the guest."""
+        (host,) = (one for one in self.servers if one.pid == self._host_seen_by(one))
+        (guest,) = (one for one in self.servers if one is not host)
+        asyncio.run(end(host))
+        assert host.exit_code == exit_code
+        host.spawn()
+        asyncio.run(host.wait_ready(TIMEOUT_S))
+        assert self._host_seen_by(host) == guest.pid
+
+    def _host_seen_by(self, process):
+        return json.loads(self.page(process, "/"))[1]
 
 
 async def _stop(server):

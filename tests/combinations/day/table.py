@@ -21,6 +21,7 @@ does.
 
 OAuth, slowed producers and a short disk are not in the table. They have cases of their own in the
 release suite (``test_oauth.py``, ``test_slowed.py``, ``test_short_disk.py``).
+CI's case has servers, so it also runs the start of a day without any (``test_shared.py``).
 """
 
 from functools import partial
@@ -42,7 +43,13 @@ from tests.combinations.day.memory import SmallBudget
 from tests.combinations.day.merged_calls import MergedCalls
 from tests.combinations.day.newest import Newest
 from tests.combinations.day.replicas import Replicated
-from tests.combinations.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
+from tests.combinations.day.services import (
+    Shared,
+    Standalone,
+    ThreeMembers,
+    ThreeWithOneDead,
+    TwoWorkers,
+)
 from tests.combinations.day.splits import Rebalanced
 from tests.combinations.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
 from tests.combinations.day.topics import Compacted, OwnLog, OwnMode
@@ -72,6 +79,7 @@ CHOICES = {
         "workers": TwoWorkers,
         "three": ThreeMembers,
         "one_dead": ThreeWithOneDead,
+        "shared": Shared,
     },
     "store": {"directory": Directory, "bucket": Bucket, "etcd": BucketWithEtcd, "quorum": Quorum},
     "backup": {"single": InDirectory, "place": InPlace},
@@ -94,6 +102,15 @@ IMPOSSIBLE = [
     {"topic": "own_log", "logs": "split"},
     # An erasure waits for the journal of a dead member.
     {"service": "one_dead", "deletion": "erased"},
+    # An application is one member without a console, and its own user has all rights.
+    {"service": "shared", "store": "quorum"},
+    {"service": "shared", "logs": "split"},
+    {"service": "shared", "client": "http"},
+    *({"service": "shared", "access": name} for name in ("secret", "users_tls", "quota")),
+    # These need a server's settings for tests, or its page of metrics.
+    *({"service": "shared", "topic": name} for name in ("retention", "unjoined")),
+    {"service": "shared", "memory": "small_budget"},
+    {"service": "shared", "process": "full"},
 ]
 
 # The steps that a client cannot do, and the client that does them in its place.
