@@ -84,7 +84,7 @@ class IntentsModel(Model[State]):
 
     def fault(self, state: State) -> str | None:
         record, living = state.record, state.shown - state.deleted
-        stored = {record.vcid} if _exists(record) else set()
+        stored = {record.vcid} if record is not None and _exists(record) else set()
         if stored & state.deleted:
             return "a deleted channel has come back"
         if (stored | state.created) & state.refused:
