@@ -601,7 +601,14 @@ class _Parts:
         if settings.scheme == "memory":
             bucket = self._shared(settings.bucket)[0]
             return MemoryObjectStore(bucket, self._runtime, name=settings.bucket)
-        return object_store_for(settings, self._runtime, read_only=self._read_only)
+        return object_store_for(
+            settings, self._runtime, read_only=self._read_only, guard=self._require_own_directory
+        )
+
+    def _require_own_directory(self) -> None:
+        """Keep a process whose store was deleted from writing into a new one at the same path."""
+        if isinstance(metadata := self._metadata, SqliteMetadata):
+            metadata.require_own_file()
 
     def _shared(self, name: str) -> tuple[MemoryBucket, MemoryRecords]:
         """Return in-memory state: private for ``memory://``, process-wide for ``memory://name``."""

@@ -1,6 +1,7 @@
 """Picks the adapter that a URL of objects or of metadata names."""
 
 import os
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -24,13 +25,21 @@ from woodpecker.log.storage.url import StoreSettings
 RACE_TIMEOUT_MS = 6_000
 
 
-def object_store_for(settings: StoreSettings, runtime: Runtime, *, read_only: bool) -> ObjectStore:
-    """Create the adapter for a directory, a bucket or private memory."""
+def object_store_for(
+    settings: StoreSettings,
+    runtime: Runtime,
+    *,
+    read_only: bool,
+    guard: Callable[[], None] = lambda: None,
+) -> ObjectStore:
+    """Create the adapter for a directory, a bucket or private memory. Only the first uses ``guard``."""
     if settings.scheme == "file":
         refuse_directory_on_windows()
         path = Path(settings.path)
         reserve = DiskReserve(path / RESERVE_FILE, path / f"{SQLITE_FILE}-reserve")
-        return LocalObjectStore(path / OBJECTS_DIR, runtime, read_only=read_only, reserve=reserve)
+        return LocalObjectStore(
+            path / OBJECTS_DIR, runtime, read_only=read_only, reserve=reserve, guard=guard
+        )
     if settings.scheme == "memory":
         return MemoryObjectStore()
     from woodpecker.log.storage.cloud import CloudObjectStore

@@ -5,7 +5,9 @@ durability and versions. A process that is stopped inside a write holds SQLite's
 get ``Unavailable`` with its pid.
 """
 
+import os
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from woodpecker.base.runtime.runtime import Runtime
@@ -15,9 +17,11 @@ from woodpecker.log.metadata.base import Record
 from woodpecker.log.metadata.checks import check_key, check_value
 from woodpecker.log.metadata.lease import LeasesAsRecords, RecordLeases
 from woodpecker.log.metadata.poller import ChangePoller
+from woodpecker.log.metadata.sqlite_errors import translated
 from woodpecker.log.metadata.sqlite_file import RecordDatabase
 from woodpecker.log.metadata.sqlite_readonly import ReadOnlyDatabase
 from woodpecker.log.metadata.worker import DatabaseThread, Job, Outcome
+from woodpecker.log.rules.store_errors import GONE, StoreRefused
 
 BUSY_MS = 2000
 
@@ -52,6 +56,7 @@ class SqliteMetadata(LeasesAsRecords):
         self._leases = RecordLeases(self, runtime)
         self._worker = DatabaseThread(f"woodpecker-sqlite {self._path.name}", self._together)
         self._database: _Database | None = None  # the worker's own
+        self._opened: os.stat_result | None = None  # of the file, once it is open for writing
         self._waits = ChangePoller(self._changed_versions, runtime)
         self._marker: tuple[int, int] | None = None  # the worker's own
         self._is_together = False  # the worker's own: one transaction for several calls is open
@@ -111,6 +116,19 @@ class SqliteMetadata(LeasesAsRecords):
             await self._worker.run(self._close_database)
         finally:
             self._worker.stop()
+
+    def require_own_file(self) -> None:
+        """Raise StoreRefused if the path no longer leads to the file that was opened. It blocks.
+
+        SQLite would go on with a file that nobody else can find, while another store may be at
+        the path. Any thread may call this.
+        """
+        if self._opened is None:
+            return
+        with translated(self._path, writes=False), suppress(FileNotFoundError, NotADirectoryError):
+            if os.path.samestat(self._opened, self._path.stat()):
+                return
+        raise StoreRefused(f"{self._path} {GONE}")
 
     async def _write[T](self, work: Callable[[RecordDatabase], T], *, joins: bool = True) -> T:
         def checked(database: _Database) -> T:
@@ -185,11 +203,15 @@ class SqliteMetadata(LeasesAsRecords):
         return await self._call(read)
 
     def _open_database(self) -> _Database:
+        self.require_own_file()
         if isinstance(self._database, RecordDatabase) and self._database.is_broken:
             self._database = self._marker = None
         if self._database is None:
             kind = ReadOnlyDatabase if self._read_only else RecordDatabase
             self._database = kind(self._path, self._busy_ms)
+            if not self._read_only:
+                with translated(self._path, writes=False):
+                    self._opened = self._path.stat()
         return self._database
 
     def _close_database(self) -> None:

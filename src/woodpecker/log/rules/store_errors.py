@@ -5,6 +5,8 @@ import re
 
 from woodpecker.errors import InvalidRequest
 
+GONE = "was deleted or moved while this process used it: close the store, and open it again"
+
 
 class StoreRefused(InvalidRequest):
     """A store refuses this process, for example because of its credentials or a policy.

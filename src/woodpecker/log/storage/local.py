@@ -60,6 +60,7 @@ class LocalObjectStore:
         read_only: every write is InvalidRequest; nothing on disk is touched.
         reserve: a file that keeps room for records, end marks and notes, without which nothing could be
             trimmed or deleted on a full disk.
+        guard: runs in a thread before each write, and raises if the path is no longer this store's.
     Concurrency: many tasks of one event loop; any number of processes and machines on one directory.
     """
 
@@ -70,7 +71,9 @@ class LocalObjectStore:
         *,
         read_only: bool = False,
         reserve: DiskReserve | None = None,
+        guard: Callable[[], None] = lambda: None,
     ) -> None:
+        self._guard = guard
         self._reserve = reserve
         self._root = os.path.abspath(os.fspath(root))
         self._runtime = runtime
@@ -353,8 +356,13 @@ class LocalObjectStore:
     async def _write[T](self, key: str, work: Callable[[], T]) -> T:
         if self._read_only:
             raise InvalidRequest(f"{self.url} is opened read-only; {key} was not written")
+
+        def guarded() -> T:
+            self._guard()
+            return work()
+
         try:
-            return await self._pool.run(self._mount.checked(work, writes=True))
+            return await self._pool.run(self._mount.checked(guarded, writes=True))
         except OSError as error:
             raise files.translate(error, f"{self.url}: {key}") from error
 

@@ -28,6 +28,7 @@ from woodpecker.log.rules.file_rules import (
     after,
     padded,
 )
+from woodpecker.log.rules.store_errors import GONE
 from woodpecker.log.segments.file.aligned import Buffers
 from woodpecker.log.segments.file.index import STRIDE_BYTES, Index
 from woodpecker.log.segments.file.side import Hint, SideFile
@@ -273,6 +274,10 @@ class Appender:
 
     def _sync(self, _: PackedBlock) -> bool:
         self.file.sync()
+        # Nobody would find a block in a file that has lost its name. A takeover fences before it
+        # deletes. This avoids stat, after which Linux updates the file's times in the next write.
+        if not os.access(self.file.path, os.F_OK, effective_ids=True) and not self.side.is_fenced:
+            raise FileNotFoundError(errno.ENOENT, f"the file {GONE}")
         return True
 
     def _look(self, _: PackedBlock) -> bool:
