@@ -65,7 +65,7 @@ class Native:
         # The channel ``t`` has one key in all partitions, which forbids conditions.
         self.channel = await self.client.create_channel("rows", partitions=self.size)
         producer = await self.producer()
-        replica = await self.enter(self.channel.replica(len))
+        replica = await self.enter(self.channel.replica(list))
         # A channel's first condition waits for the check of its keys, which happens only once.
         await replica.transact(producer, [], lambda: Message(b"", key=b"first"))
         return replica, producer
@@ -273,6 +273,11 @@ plain(
 plain("ChannelReplica.open", lambda it, n: it.enter(it.channel.replica(len)))
 on(Native.replicas, "ChannelReplica.catch_up", lambda it, n, held: held[n].catch_up())
 on(Native.replicas, "ChannelReplica.snapshot", lambda it, n, held: held[n].snapshot())
+on(
+    Native.replica_and_producer,
+    "ChannelReplica.execute",
+    lambda it, n, held: held[0].execute(held[1], b"a", key=b"%d" % n),
+)
 on(
     Native.replica_and_producer,
     "ChannelReplica.transact",

@@ -103,9 +103,14 @@ class OutcomeUnknown(WoodpeckerError):
 
     For a log, call ``LogWriter.resolve`` before you write the entry again. For a channel, read the
     channel to see whether the message was written, or make sure that a duplicate does no harm.
+
+    Attributes:
+        position: Set by ``ChannelReplica.execute`` if its message is durable, and only the result
+            is unknown. Otherwise it is None.
     """
 
     code = "outcome_unknown"
+    position: Any = None  # this layer does not know channels
 
 
 class ProducerExpired(OutcomeUnknown):

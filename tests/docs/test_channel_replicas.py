@@ -12,14 +12,14 @@ import woodpecker as wp
 pytestmark = pytest.mark.integration
 
 PAGE = "docs/reference/channel-replicas.md"
-PROGRAM, *_ = pages.blocks(PAGE, "python")
+PROGRAM, RESULT, *_ = pages.blocks(PAGE, "python")
 
 
 def test_the_program_and_the_command(shell):
-    async def run(state):
+    async def run(state, program=PROGRAM):
         async with wp.streaming.connect(shell.text("127.0.0.1:7300")) as client:
             names = {"client": client, "apply": state.apply, "save": state.save, "load": state.load}
-            exec(f"async def main():\n{textwrap.indent(PROGRAM, '    ')}", names)
+            exec(f"async def main():\n{textwrap.indent(program, '    ')}", names)
             await names["main"]()
         return state
 
@@ -30,6 +30,7 @@ def test_the_program_and_the_command(shell):
     asyncio.run(run(Rows()))
     state = asyncio.run(run(Rows()))
     assert (state.seen, state.loads) == (["row", "schema"] * 2, 1)
+    asyncio.run(run(Rows(), RESULT))
     (command,) = pages.blocks(PAGE, "")
     assert "force the deletion" in shell.run(f"! {command.strip()} --yes 2>&1")
     shell.run(f"{command.strip()} --yes --force 2>&1")

@@ -1,6 +1,7 @@
 """The blocking form of a channel's replica."""
 
 from collections.abc import Callable
+from typing import Any
 
 from woodpecker import blocking
 from woodpecker.base.runtime.portal import Portal
@@ -8,9 +9,11 @@ from woodpecker.blocking.facade import Handle, Shown, mirror
 from woodpecker.errors import InvalidRequest
 from woodpecker.log.handle import Log
 from woodpecker.log.replicas.part_store import Run, run_here
+from woodpecker.streaming.client.messages import Message, Payload, PropertyInput, Text
 from woodpecker.streaming.client.replicas import replica
 from woodpecker.streaming.client.replicas.transacting import Writes
 from woodpecker.streaming.client.write.conditions import Reads
+from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.core.values import Boundary, Position
 
 
@@ -66,6 +69,26 @@ class ChannelReplica(Shown, Handle):
     wait_finished = mirror(replica.ChannelReplica.wait_finished)
     snapshot = mirror(replica.ChannelReplica.snapshot)
 
+    def execute(
+        self,
+        producer: blocking.streaming.Producer,
+        payload: Payload | Message,
+        *,
+        key: Text | None = None,
+        properties: PropertyInput | None = None,
+        type: str | None = None,
+        timeout_s: float | None = None,
+    ) -> Any:  # noqa: ANN401  it is whatever the user's function returns
+        """Send one message, wait until it has been applied, and return its result.
+
+        See ``woodpecker.streaming.ChannelReplica``.
+        """
+        inner = self._unwrap("execute", producer)
+        call = self._inner.execute(
+            inner, payload, key=key, properties=properties, type=type, timeout_s=timeout_s
+        )
+        return self._portal.call(call)
+
     def transact(
         self,
         producer: blocking.streaming.Producer,
@@ -78,12 +101,14 @@ class ChannelReplica(Shown, Handle):
 
         The function runs in the thread of ``apply``. See ``woodpecker.streaming.ChannelReplica``.
         """
+        inner = self._unwrap("transact", producer)
+        return self._portal.call(self._inner.transact(inner, keys, function, timeout_s=timeout_s))
+
+    def _unwrap(self, method: str, producer: blocking.streaming.Producer) -> Producer:
         # Another client's producer belongs to another event loop.
         if getattr(producer, "_portal", None) != self._portal:
-            raise InvalidRequest(f"transact needs a producer of the same client, not {producer!r}")
-        inner = producer._inner  # noqa: SLF001  a class of this package
-        call = self._inner.transact(inner, keys, function, timeout_s=timeout_s)
-        return self._portal.call(call)
+            raise InvalidRequest(f"{method} needs a producer of the same client, not {producer!r}")
+        return producer._inner  # noqa: SLF001  a class of this package
 
     def close(self) -> None:
         """Finish an automatic snapshot that has begun, and stop. A second call has no effect."""

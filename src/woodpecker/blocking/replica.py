@@ -40,9 +40,9 @@ class FunctionsInThread(StateFunctions):
     def is_caller(self) -> bool:
         return _running.get() is self
 
-    async def apply_all(self, items: Iterable[object]) -> None:
+    async def apply_all(self, items: Iterable[object]) -> object:
         try:
-            await self._thread.run(partial(self._apply_all, items))
+            return await self._thread.run(partial(self._apply_all, items))
         except asyncio.CancelledError:
             # The replica is closing, and must not change the state after that.
             self._is_stopped = True
@@ -61,12 +61,14 @@ class FunctionsInThread(StateFunctions):
         _running.set(self)
         return _call(function, file)
 
-    def _apply_all(self, items: Iterable[object]) -> None:
+    def _apply_all(self, items: Iterable[object]) -> object:
         _running.set(self)
+        result = None
         for item in items:
             if self._is_stopped:
-                return
-            _call(self.apply, item)
+                break
+            result = _call(self.apply, item)
+        return result
 
 
 def _call[T](function: Callable[[T], object], argument: T) -> object:

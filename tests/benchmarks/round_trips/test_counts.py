@@ -134,6 +134,7 @@ COUNTS = {
     "ChannelReplica.open": (12, 14, 14),
     "ChannelReplica.catch_up": (1, 1, 2),
     "ChannelReplica.snapshot": (22, 28, OTHER_HOLDS),
+    "ChannelReplica.execute": (1, 1, 2),
     "ChannelReplica.transact": (1, 1, 2),
     "Subscription.catch_up": (3, 6, 7),
     "Subscription.open": (5, 12, 12),

@@ -222,6 +222,7 @@ def replicate(client, partitions):
         yield len(
             producer.send_many([wp.Message(b"", key="7")], unchanged_since=position, reads="all")
         )
+        yield replica.execute(producer, b"other", key="8")
         yield replica.ended_by, replica.snapshot_error, replica.close()
     yield channel.delete_replica("other", missing_ok=True)
     yield [[one.name for one in found] for found in (channel.replicas(), client.replicas())]

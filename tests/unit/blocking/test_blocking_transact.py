@@ -60,3 +60,18 @@ def test_a_submitted_message_can_have_a_condition():
         second = producer.submit(b"", key="b", unchanged_since=first, reads=["a"]).result()
         lost = producer.submit(b"", key="c", unchanged_since=first, reads=["b"])
         assert lost.exception().position == second
+
+
+def test_threads_get_what_apply_returns_in_its_own_thread():
+    def apply(messages):
+        return [int(one.payload) ** 2 or ValueError("zero") for one in messages]
+
+    with blocking_client() as client, blocking_client() as other, ThreadPoolExecutor(4) as pool:
+        channel = client.create_channel("rows")
+        with channel.replica(apply) as replica, channel.producer() as producer:
+            squares = pool.map(lambda n: replica.execute(producer, b"%d" % n), range(1, 9))
+            assert list(squares) == [n * n for n in range(1, 9)]
+            with pytest.raises(ValueError, match="zero"):
+                replica.execute(producer, b"0")
+            with pytest.raises(wp.InvalidRequest, match="of the same client"):
+                replica.execute(other.create_channel("rows").producer(), b"1")

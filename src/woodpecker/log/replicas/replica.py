@@ -226,7 +226,7 @@ class Replica(BaseReplica):
             await discard(file)
         self._check_loaded()
 
-    async def _advance(self, change: Callable[[], Awaitable[None]], next_seq: int) -> None:
+    async def _advance(self, change: Callable[[], Awaitable[object]], next_seq: int) -> None:
         async with self._state_lock:
             await self._change_state(change)
             self._next_seq = next_seq

@@ -88,11 +88,13 @@ class StateFunctions:
         finally:
             self._task = None
 
-    async def apply_all(self, items: Iterable[object]) -> None:
-        """Call ``apply`` with each item in order."""
+    async def apply_all(self, items: Iterable[object]) -> object:
+        """Call ``apply`` with each item in order, and return its last result."""
+        result = None
         for item in items:
             if (result := self.apply(item)) is not None and inspect.isawaitable(result):
-                await self._wait(result)
+                result = await self._wait(result)
+        return result
 
     async def use_file(self, function: Callable[[Any], object], file: object) -> object:
         """Call ``save``, ``load``, ``checkpoint``, ``restore`` or the like, and return its result."""
@@ -256,7 +258,7 @@ class BaseReplica(ABC):
     def _is_failure(self, error: Exception) -> bool:
         return not (isinstance(error, Closed) and self._is_client_closed)
 
-    async def _change_state(self, change: Callable[[], Awaitable[None]]) -> None:
+    async def _change_state(self, change: Callable[[], Awaitable[object]]) -> None:
         """Apply or load. The caller holds the state's lock."""
         self._check_client()
         self._is_torn = True

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import cached_property, partial
 from reprlib import repr as brief
-from typing import Self
+from typing import Any, Self
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import InvalidRequest, OutOfRange
@@ -17,8 +17,17 @@ from woodpecker.log.rules.channel_snapshots import covers
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.messages import (
+    Message,
+    Payload,
+    PropertyInput,
+    Text,
+    as_message,
+    item_of,
+)
 from woodpecker.streaming.client.read.bounds import as_position
 from woodpecker.streaming.client.read.catching_up import may_be_cut_off
+from woodpecker.streaming.client.replicas.executing import Executor
 from woodpecker.streaming.client.replicas.message_list import MessageList, describe_list
 from woodpecker.streaming.client.replicas.options import ReplicaOptions
 from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader, Step
@@ -31,7 +40,12 @@ from woodpecker.streaming.client.replicas.reports import Reporter, node_name
 from woodpecker.streaming.client.replicas.saving import BUSY_STATE_S, Saver
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.streaming.client.replicas.starting import Starter
-from woodpecker.streaming.client.replicas.transacting import Decide, State, Transactor
+from woodpecker.streaming.client.replicas.transacting import (
+    Decide,
+    State,
+    Transactor,
+    check_producer,
+)
 from woodpecker.streaming.client.write.conditions import Reads
 from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.core import position_text
@@ -101,6 +115,7 @@ class ChannelReplica(BaseReplica):
         self._settling: asyncio.Task[None] | None = None
         self._timer: asyncio.Task[None] | None = None
         self._timer_ms = math.inf
+        self._executor: Executor | None = None
         if options.for_saving and (reason := self._why_no_saving()):
             raise InvalidRequest(f"{options.for_saving[0]}= cannot be applied: {reason}")
 
@@ -217,6 +232,43 @@ class ChannelReplica(BaseReplica):
             while not self._is_finished:
                 await self._moved.wait()
                 self._check()
+
+    async def execute(
+        self,
+        producer: Producer,
+        payload: Payload | Message,
+        *,
+        key: Text | None = None,
+        properties: PropertyInput | None = None,
+        type: str | None = None,
+        timeout_s: float | None = None,
+    ) -> Any:  # noqa: ANN401  it is whatever the user's function returns
+        """Send one message, wait until it has been applied, and return its result.
+
+        ``apply`` gives the results by returning a list with one for each message. A result that is
+        an exception is raised. If ``apply`` returns None, so does this call. The message gets the
+        property ``woodpecker.call``. If the call is cancelled, the message may still be written.
+
+        Args:
+            producer: An open producer of this replica's channel or partition.
+            payload, key, properties, type: The same as in ``Producer.send``.
+            timeout_s: How long the call may take. By default, only the write has a limit.
+        Raises:
+            OutcomeUnknown: If its ``position`` is set, the message is durable but has no result,
+                for example because the replica has ended or has loaded a snapshot beyond it.
+                Otherwise it may have been written. Other errors of the write are those of ``send``.
+            TimeoutError: The time has passed behind 10,000 other calls, and nothing was written.
+        """
+        message = as_message(item_of(payload, key, properties, type))
+        _check_seconds("timeout_s", timeout_s)
+        self._check()
+        self._check_caller("execute")
+        if self._options.until is not None:
+            raise InvalidRequest(f"{self!r} has stopped at until=, so it applies no new message")
+        check_producer("execute", producer, self._layout)
+        if self._executor is None:
+            self._executor = Executor(self._runtime.token(), self._check, self.wait_for)
+        return await self._executor.run(producer, message, timeout_s)
 
     async def transact(
         self, producer: Producer, keys: Reads, function: Decide, *, timeout_s: float | None = None
@@ -425,10 +477,12 @@ class ChannelReplica(BaseReplica):
     async def _apply(self, step: Step) -> None:
         """Call ``apply`` with a copy of a step's list, which it may change."""
         try:
-            await self._functions.apply_all(self._progress.to_apply(step))
+            results = await self._functions.apply_all(self._progress.to_apply(step))
         except Exception as error:
             error.add_note(f"{self!r} was applying {describe_list(step.messages, error)}")
             raise
+        if self._executor is not None:
+            self._executor.note_applied(step.messages, results)
 
     async def _finish(self, following: asyncio.Task[None]) -> None:
         """Wait until all before ``until`` is applied, and release what the replica holds."""

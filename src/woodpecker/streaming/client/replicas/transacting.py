@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown
 from woodpecker.log.replicas.replica_base import StateFunctions
-from woodpecker.streaming.client.layout import origin_of
+from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.messages import Message, Payload, as_bytes, as_item, as_items
 from woodpecker.streaming.client.replicas.progress import ReplicaProgress
 from woodpecker.streaming.client.write.conditions import Reads, UrgentBookmark
@@ -71,6 +71,22 @@ def messages_in(result: object, settings: StreamSettings) -> list[Message | byte
     return cast("list[Message | bytes]", as_items(result, settings))
 
 
+def check_producer(method: str, producer: Producer, layout: Layout) -> None:
+    """Raise InvalidRequest unless a replica with this layout reads all that the producer writes."""
+    if not isinstance(producer, Producer):
+        raise InvalidRequest(f"{method} needs an open producer, not {brief(producer)}")
+    own, other = layout.first, producer._info  # noqa: SLF001  a class of this package
+    if layout.is_whole:
+        fits = (other.topic or other.name) == own.name
+    else:
+        fits = other.vcid == own.vcid and not isinstance(producer, PartitionedProducer)
+    if not fits:
+        raise InvalidRequest(
+            f"{producer!r} may write where the replica of {own.name!r} does not read: open the "
+            "producer and the replica on the same channel, or on the same partition"
+        )
+
+
 def delay_ms(conflicts: int, write_ms: float, chance: float) -> float:
     """Return the pause after so many conflicts in a row. ``chance`` lies between 0 and 1.
 
@@ -119,7 +135,10 @@ class Transactor:
         self, producer: Producer, keys: Reads, function: Decide, timeout_s: float | None
     ) -> list[Position]:
         """See ``ChannelReplica.transact``."""
-        self._check(producer, function)
+        if not callable(function):
+            raise InvalidRequest(f"transact needs a function, not {brief(function)}")
+        # A function that writes nothing would otherwise answer from a state that lacks its keys.
+        check_producer("transact", producer, self._layout)
         call, limit = _Call(producer, _reads_of(keys), function), asyncio.timeout(timeout_s)
         try:
             async with limit, self._turn(call.reads):
@@ -144,23 +163,6 @@ class Transactor:
                 ) from None
             raise
         return call.written
-
-    def _check(self, producer: Producer, function: Decide) -> None:
-        if not callable(function):
-            raise InvalidRequest(f"transact needs a function, not {brief(function)}")
-        if not isinstance(producer, Producer):
-            raise InvalidRequest(f"transact needs an open producer, not {brief(producer)}")
-        # A function that writes nothing would otherwise answer from a state that lacks its keys.
-        own, other = self._layout.first, producer._info  # noqa: SLF001  a class of this package
-        if self._layout.is_whole:
-            fits = (other.topic or other.name) == own.name
-        else:
-            fits = other.vcid == own.vcid and not isinstance(producer, PartitionedProducer)
-        if not fits:
-            raise InvalidRequest(
-                f"{producer!r} may write where the replica of {own.name!r} does not read: open the "
-                "producer and the replica on the same channel, or on the same partition"
-            )
 
     @asynccontextmanager
     async def _turn(self, reads: _Reads) -> AsyncIterator[None]:
