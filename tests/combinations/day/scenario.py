@@ -168,12 +168,12 @@ def back_up_and_restore(day):
 
 
 def send_dead_letters_back(day):
-    """Those from before the backup go back too, but the trim has removed the first one's original."""
+    """Those from before the backup go back too, and so does the first, whose original is trimmed."""
     if day.topic.compaction_lag_ms:
         return  # compaction removes others at times that the scenario does not know
-    back, redrive = day.queue.dead - 1, ("subscription", "redrive", TOPIC, Queue.name)
-    done = day.shell.json(*redrive, exit_code=12)
-    assert (done["messages"], done["skipped"]) == (back, 1)
+    back, redrive = day.queue.dead, ("subscription", "redrive", TOPIC, Queue.name)
+    done = day.shell.json(*redrive)
+    assert (done["messages"], done["skipped"]) == (back, 0)
     assert day.shell.json(*redrive)["messages"] == 0
     assert day.queue.lags(day.client) == {Queue.name: back}
 
