@@ -125,11 +125,6 @@ class OrderedCollection(Collection):
             self._cleanup_orphan_index_files()
         self._bg_executor.submit(self.build_indexes)
 
-    def _refresh_segment_cache(self) -> None:
-        with self.__dict__.get("_maintenance_lock", threading.Lock()):  # none yet while it opens
-            super()._refresh_segment_cache()
-            self._segment_cache = dict(sorted(self._segment_cache.items()))
-
     def _build_or_load_segment_index(self, seg: Any, spec: Any) -> None:
         with self.index_lock:
             self.indexing = f"{self._index_dir(seg.partition)}/{Path(seg.file_path).stem}"
@@ -152,14 +147,20 @@ class OrderedCollection(Collection):
         """Return what the engine would not find again in its files."""
         counters = self._next_auto_id, self._next_seq, self._memtable._insert_bytes
         deleted = list(self._delta_index._map.items())
-        return [counters, deleted, list(self._index_specs), self._load_state, self.level]
+        orders = [list(table) for table in self._ordered_tables()]
+        return [counters, deleted, orders, self._load_state, self.level]
 
     def restore_memory(self, memory: list[Any]) -> None:
-        counters, deleted, indexes, self._load_state, self.level = memory
+        counters, deleted, orders, self._load_state, self.level = memory
         self._next_auto_id, self._next_seq, self._memtable._insert_bytes = counters
         self._delta_index._map = dict(deleted)
-        self._index_specs: dict[str, Any] = {field: self._index_specs[field] for field in indexes}
+        for table, keys in zip(self._ordered_tables(), orders, strict=True):
+            for key in (tuple(key) if isinstance(key, list) else key for key in keys):
+                table[key] = table.pop(key)
         self.build_indexes()
+
+    def _ordered_tables(self) -> list[dict[Any, Any]]:
+        return [self._segment_cache, self._manifest._partitions, self._index_specs]
 
     def check_files(self) -> None:
         """Raise if a file has gone, which the engine would not notice before a restart."""

@@ -104,7 +104,7 @@ AREAS = {
     "programs": Area(
         tests="integration/programs/* compatibility/portable/*",
         code="base/* blocking/* streaming/client/queues/* /examples/conversations.py "
-        "/examples/web_app.py",
+        "/examples/web_app.py /examples/milvus_lite_node.py",
     ),
     "releases": Area(
         tests="integration/releases/*",
