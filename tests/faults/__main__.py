@@ -17,6 +17,7 @@ MODULES = [
     "tests.faults.joins",
     "tests.faults.bank",
     "tests.faults.accounts",
+    "tests.faults.milvus",
     "tests.faults.growth",
     "tests.faults.expiry",
     "tests.faults.web.scenario",

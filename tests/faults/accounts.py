@@ -64,20 +64,6 @@ class Accounts:
             channel = await client.open_channel(CHANNEL)
             return {channel.partition(number).pchannel for number in range(channel.partitions)}
 
-    async def leader(self):
-        """Return a member that leads a partition."""
-        log, found = self.run.rng.choice(sorted(await self.logs())), []
-
-        async def is_assigned():
-            async with self.connect() as client:
-                cluster = await ask_coordinator(client.environment, DescribeCluster(), "describe")
-            nodes = {one.node for one in cluster.pchannels if one.pchannel == log}
-            found.extend(one for one in self.cluster.members if one.name in nodes)
-            return found
-
-        await self.run.until(is_assigned, f"{log} has a leader")
-        return found[0]
-
     async def check(self):
         """Compare the history with the channel. No writer may be running."""
         async with self.connect() as client:
@@ -97,6 +83,21 @@ class Accounts:
             self.run.check(is_clean and self.history.rows("ended", slot), f"see {process.log_file}")
         await self.check()
         self.run.report.counts.update(what for (what,) in self.history.rows("count"))
+
+
+async def leader_of(clients):
+    """Return a member that leads one of the logs that these clients use."""
+    log, found = clients.run.rng.choice(sorted(await clients.logs())), []
+
+    async def is_assigned():
+        async with clients.connect() as client:
+            cluster = await ask_coordinator(client.environment, DescribeCluster(), "describe")
+        nodes = {one.node for one in cluster.pchannels if one.pchannel == log}
+        found.extend(one for one in clients.cluster.members if one.name in nodes)
+        return found
+
+    await clients.run.until(is_assigned, f"{log} has a leader")
+    return found[0]
 
 
 @scenario(
@@ -134,12 +135,12 @@ async def accounts(run, mode, strikes):
 async def _strike(accounts, name):
     run, writers = accounts.run, list(accounts.writers.values())
     if name == "leader paused":
-        leader = await accounts.leader()
+        leader = await leader_of(accounts)
         leader.pause()
         await _replacement(accounts, leader)
         leader.resume()
     elif name == "leader killed":
-        await kill_for_a_while(run, await accounts.leader(), most_s=2)
+        await kill_for_a_while(run, await leader_of(accounts), most_s=2)
     elif name == "writers killed":
         await kill_for_a_while(run, *run.rng.sample(writers, 3), most_s=1)
     else:
