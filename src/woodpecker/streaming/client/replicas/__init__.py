@@ -12,4 +12,5 @@
 6. ``reports.py`` renews the leases, and tells the coordinator what ``descriptions.py`` shows.
 
 ``transacting.py`` runs a function between two lists, and sends its result as a conditional write.
+``executing.py`` sends a message, and gives its caller what ``apply`` has returned for it.
 """
