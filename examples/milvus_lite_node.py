@@ -227,7 +227,7 @@ class Engine:
         """Return the default level of a request's collection, without touching a file."""
         database = request.db_name or database or "default"
         name = request.collection_name
-        name = self.db._aliases_by_db.get(database, {}).get(name, name)
+        name = self.db._aliases_by_db.get(database, {}).get(name) or name
         return getattr(self.collections.get((database, name)), "level", common_pb2.Strong)
 
     def apply(self, messages: MessageList) -> list[Any]:
@@ -345,7 +345,7 @@ class Node:
             status = common_pb2.Status(**to_status_kwargs(error))
             if isinstance(error, wp.OutcomeUnknown):
                 status.reason = f"the outcome is unknown, so check before you repeat it: {error}"
-            kind = GetMessageClass(SERVICE.methods_by_name[name].output_type)
+            kind: Any = GetMessageClass(SERVICE.methods_by_name[name].output_type)
             response = status if kind is common_pb2.Status else kind(status=status)
         return bytes(response.SerializeToString())
 
@@ -433,7 +433,7 @@ def main() -> None:
     parser.add_argument("--snapshot-every", type=int, default=10_000, metavar="CHANGES")
     parser.add_argument("--snapshot-every-s", type=float, default=300, metavar="SECONDS")
     args = parser.parse_args()
-    vars(milvus_lite.db)["Collection"] = OrderedCollection
+    milvus_lite.db.Collection = OrderedCollection
     logging.getLogger("milvus_lite").addHandler(Watchdog(logging.WARNING))
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     args.folder.mkdir(parents=True, exist_ok=True)
