@@ -435,6 +435,7 @@ def main() -> None:
     args = parser.parse_args()
     milvus_lite.db.Collection = OrderedCollection
     logging.getLogger("milvus_lite").addHandler(Watchdog(logging.WARNING))
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a script's "&" ignores it
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     args.folder.mkdir(parents=True, exist_ok=True)
     with (args.folder / "node.lock").open("w") as lock:
