@@ -9,6 +9,7 @@ import re
 import select
 import sys
 import time
+from itertools import chain
 from tempfile import NamedTemporaryFile
 
 from tests.processes import running
@@ -18,8 +19,11 @@ DONE = "-- the block has ended --"
 PROMPTING, PASTE_BEGINS, PASTE_ENDS = "\x1b[?2004h", "\x1b[200~", "\x1b[201~"
 
 
-def paste(blocks, env):
-    """Returns the lines that the blocks print. None of them may raise an exception."""
+def paste(blocks, env, *, patience_s=PATIENCE_S):
+    """Returns the lines that the blocks print. None of them may raise an exception.
+
+    Each block is taken from ``blocks`` only once the one before it has ended.
+    """
     terminal, inner = pty.openpty()
     argv, env = [sys.executable, "-m", "asyncio"], {**env, "TERM": "xterm"}
     with (
@@ -31,7 +35,7 @@ def paste(blocks, env):
     ):  # fmt: skip
         # The terminal also shows the code, in colours.
         redirect = f"import sys\nsys.stdout = sys.stderr = open({output.name!r}, 'w', 1)"
-        printed, deadline = "", time.monotonic() + PATIENCE_S
+        printed, deadline = "", time.monotonic() + patience_s
 
         def wait_for(shown, blocks_done=0):
             nonlocal printed
@@ -45,7 +49,7 @@ def paste(blocks, env):
 
         try:
             wait_for(PROMPTING)
-            for count, block in enumerate([redirect, *blocks], 1):
+            for count, block in enumerate(chain([redirect], blocks), 1):
                 os.write(terminal, f"{PASTE_BEGINS}{block}\nprint({DONE!r})\n{PASTE_ENDS}".encode())
                 wait_for(DONE)  # an earlier Enter would count as pasted
                 os.write(terminal, b"\r")

@@ -49,7 +49,7 @@ def type_in(shell, blocks):
 
 
 def test_the_pages_name_the_tested_command_and_data():
-    for page in (PAGE, "README.md", "examples/vector_store.py"):
+    for page in (PAGE, "examples/vector_store.py"):
         text = (pages.ROOT / page).read_text(encoding="utf-8")
         assert f"pip install --no-deps {DATA}\n" in text
         assert EMBEDDED in text

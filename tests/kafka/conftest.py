@@ -32,6 +32,7 @@ JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")  # for programs t
 GET_JAVA = "to get Java 25 and Maven: micromamba install -c conda-forge openjdk=25 maven"
 QUICK_ARCHIVE = "archive_interval_ms=500,archive_min_age_ms=500"
 PIP_INSTALL = (sys.executable, "-m", "pip", "install", "-q")
+FETCH_S = 300
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "woodpecker"
 
 
@@ -93,10 +94,10 @@ def _from_conda(place, *packages):
     _cached(["micromamba", "create", "-y", "-q", "-c", "conda-forge", "-p"], place, *packages)
 
 
-def pip_installed(requirement, *options):
+def pip_installed(requirement, *options, timeout_s=FETCH_S):
     """The environment in which Python finds this package and its dependencies; cached."""
     place = CACHE / requirement.replace("==", "-")
-    _cached([*PIP_INSTALL, *options, "--target"], place, requirement)
+    _cached([*PIP_INSTALL, *options, "--target"], place, requirement, timeout_s=timeout_s)
     return {"PYTHONPATH": str(place)}
 
 
@@ -109,13 +110,13 @@ def built_by_javac(jars, *sources):
     return [*JAVA, "-Xmx512m", "-cp", f"{classes}:{jars}/*", sources[0].stem]
 
 
-def built_by_go(program, *words):
-    """``program``, made by ``go WORDS`` of what is in the directory ``go``."""
+def built_by_go(program, *words, module="go"):
+    """``program``, made by ``go WORDS`` of what is in the directory ``module``."""
     go = shutil.which("go") or shutil.which(MADE / "go")
     if go is None:
-        pytest.skip("franz-go and sarama need Go 1.27: make servers")
+        pytest.skip("the clients in Go need Go 1.27: make servers")
     argv = [go, words[0], "-o", str(program), *words[1:]]
-    subprocess.run(argv, cwd=Path(__file__).with_name("go"), check=True, timeout=600)
+    subprocess.run(argv, cwd=Path(__file__).with_name(module), check=True, timeout=600)
     return str(program)
 
 
@@ -128,7 +129,7 @@ def node_with(package):
     return {"NODE_PATH": str(place / "node_modules")}
 
 
-def _cached(command, place, *arguments):
+def _cached(command, place, *arguments, timeout_s=FETCH_S):
     """Runs ``COMMAND PLACE ARGUMENTS`` unless ``place`` exists. It appears whole, or not at all."""
     CACHE.mkdir(parents=True, exist_ok=True)
     # Tests in other processes may want the same files at the same time.
@@ -137,7 +138,7 @@ def _cached(command, place, *arguments):
         if place.exists():
             return
         try:
-            subprocess.run([*command, place, *arguments], check=True, timeout=300)
+            subprocess.run([*command, place, *arguments], check=True, timeout=timeout_s)
         except BaseException:
             shutil.rmtree(place, ignore_errors=True)
             raise
