@@ -65,6 +65,7 @@ READS = SEARCHES | GREETINGS | {
     "DescribeDatabase", "GetCompactionState", "ManualCompaction",  # the last does nothing
 }
 # fmt: on
+ADDRESS = re.compile(r"[^/]+:\d+|unix:.+")  # anything else names a store
 MOST_CHANGE_BYTES = 64 << 20  # a channel's limit, and Milvus's default
 STALENESS_S = 2  # of the level Bounded
 INDEX_LIMITS = {"M": (2, 2048), "efConstruction": (1, 65536), "nlist": (1, 65536)}
@@ -234,7 +235,12 @@ class Engine:
         return [self._change(message) for message in messages]
 
     def _change(self, message: wp.Message) -> Any:
-        name, database = message.type or "", message.properties["database"].decode()
+        name = message.type or ""
+        if "database" not in message.properties or name not in SERVICE.methods_by_name:
+            # To raise would stop every node, at every start.
+            print(f"skipped, because no node has sent it: {message!r}", file=sys.stderr)
+            return None
+        database = message.properties["database"].decode()
         request = parse(name, message.payload)
         before = set(self.collections.values())
         response = self.call(name, request, database)
@@ -384,7 +390,7 @@ async def serve(args: argparse.Namespace, folder: Path) -> None:
     engine = Engine(folder / "engine")
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
-        if re.fullmatch(r"[^/]+:\d+|unix:.+", args.target):
+        if ADDRESS.fullmatch(args.target):
             tls = {key: os.environ.get(f"WOODPECKER_TLS_{key}") for key in ("CA", "CERT", "KEY")}
             opening = wp.streaming.connect(
                 args.target, tls_ca=tls["CA"], tls_cert=tls["CERT"], tls_key=tls["KEY"]
@@ -422,11 +428,22 @@ async def serve(args: argparse.Namespace, folder: Path) -> None:
         await replica.wait_finished()
 
 
+def check_folder(folder: Path, target: str) -> None:
+    """Refuse a folder with more than a cache, since a node and its user may delete what it has."""
+    if "://" not in (path := target.removeprefix("file://")) and not ADDRESS.fullmatch(target):
+        store = Path(path).expanduser().resolve()
+        if store.is_relative_to(folder) or folder.is_relative_to(store):
+            sys.exit(f"the store and {folder} must be apart: choose a folder beside the store")
+    names = {path.name for path in folder.glob("*")} - {"lost+found"}
+    if names and "node.lock" not in names:
+        sys.exit(f"{folder} is not empty, and is no node's folder: choose an empty or new one")
+
+
 def main() -> None:
     """Run a node."""
     parser = argparse.ArgumentParser(description="One node of a replicated Milvus Lite.")
     parser.add_argument("target", metavar="STORE_OR_ADDRESS")
-    parser.add_argument("folder", metavar="FOLDER", type=Path, help="for this node alone")
+    parser.add_argument("folder", metavar="FOLDER", type=Path, help="an empty one for each node")
     parser.add_argument("--port", type=int, default=19530)
     parser.add_argument("--host", default="127.0.0.1", help="the port has no TLS and no login")
     parser.add_argument("--channel", default="milvus")
@@ -437,6 +454,7 @@ def main() -> None:
     logging.getLogger("milvus_lite").addHandler(Watchdog(logging.WARNING))
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a script's "&" ignores it
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+    check_folder(args.folder.resolve(), args.target)
     args.folder.mkdir(parents=True, exist_ok=True)
     with (args.folder / "node.lock").open("w") as lock:
         try:

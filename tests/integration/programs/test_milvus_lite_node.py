@@ -333,6 +333,50 @@ def test_a_node_whose_disk_fails_stops_and_the_others_go_on(cluster, clients, fa
     assert [client.get_collection_stats("a")["row_count"] for client in clients] == [20] * 3
 
 
+def test_messages_of_other_programs_are_skipped(tmp_path, connect):
+    store = str(tmp_path / "store")
+    with MilvusNode(store, tmp_path / "node") as node:
+        node.wait_until_serving()
+        client = connect(node.uri)
+        client.create_collection("a", 4)
+        with (
+            wp.blocking.connect(store) as opened,
+            wp.blocking.streaming.Standalone(opened) as service,
+            service.connect() as other,
+            other.create_channel("milvus", exist_ok=True).producer() as producer,
+        ):
+            producer.send(b"paid")
+            producer.send(wp.Message(b"paid", type="Insert"))
+            producer.send(wp.Message(b"paid", type="Order", properties={"database": "shop"}))
+        client.insert("a", [row(id=1)])
+        assert client.get_collection_stats("a")["row_count"] == 1
+        assert node.errors.read_text().count("skipped") == 3
+
+
+@pytest.mark.parametrize(
+    ("store", "folder", "why"),
+    [
+        ("store", "mine", "is not empty"),
+        ("new/store", "new", "must be apart"),
+        pytest.param("new", "new/node", "must be apart", marks=pytest.mark.slow),
+        pytest.param("file://{}/new", "new", "must be apart", marks=pytest.mark.slow),
+    ],
+)
+def test_a_folder_with_more_than_a_cache_is_refused_untouched(tmp_path, store, folder, why):
+    top = tmp_path / "top"
+    (top / "mine/engine").mkdir(parents=True)
+    (top / "mine/engine/main.c").touch()
+    before = set(top.rglob("*"))
+    target = store.format(top) if "://" in store else top / store
+    node = MilvusNode(target, top / folder)
+    node.errors = tmp_path / "errors"
+    with node:
+        assert node.process.stdout.readline() == b""
+        assert node.process.wait() == 1
+    assert why in node.errors.read_text()
+    assert set(top.rglob("*")) == before
+
+
 def test_another_version_of_milvus_lite_is_refused(tmp_path):
     (tmp_path / "milvus_lite-9.0.dist-info").mkdir()
     (tmp_path / "milvus_lite-9.0.dist-info/METADATA").write_text(
