@@ -393,3 +393,12 @@ def test_every_request_of_the_engine_is_a_change_or_a_read():
     known = SERVICE.methods_by_name.keys() & vars(MilvusServicer).keys()
     assert known - {"LoadPartitions", "ReleasePartitions"} == CHANGES | READS
     assert not CHANGES & READS
+
+
+def test_a_url_without_its_scheme_does_not_become_a_directory(tmp_path):
+    from examples.milvus_lite_node import check_places
+
+    with pytest.raises(SystemExit, match="write s3://"):
+        check_places(tmp_path, "localhost:9000/bucket")
+    for target in "./localhost:9000/bucket", "s3://bucket/search", "a:7300,b:7300", "unix:/a/b":
+        check_places(tmp_path, target)
