@@ -428,7 +428,7 @@ async def serve(args: argparse.Namespace, folder: Path) -> None:
         await replica.wait_finished()
 
 
-def check_places(folder: Path, target: str) -> None:
+def check_arguments(folder: Path, target: str) -> None:
     """Refuse a mistyped store, and a folder with more than a cache, since that may be deleted."""
     if re.match(r"[^/]+:\d+/", target) and not ADDRESS.fullmatch(target):
         sys.exit(f"{target} is ambiguous: write s3://bucket/prefix, host:port or ./directory")
@@ -456,7 +456,7 @@ def main() -> None:
     logging.getLogger("milvus_lite").addHandler(Watchdog(logging.WARNING))
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a script's "&" ignores it
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
-    check_places(args.folder.resolve(), args.target)
+    check_arguments(args.folder.resolve(), args.target)
     args.folder.mkdir(parents=True, exist_ok=True)
     with (args.folder / "node.lock").open("w") as lock:
         try:
