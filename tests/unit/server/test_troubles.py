@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from tests.compatibility.golden.samples import NODE
@@ -73,7 +74,8 @@ class Cluster:
 
     async def status(self, **surveyed):
         """Return the JSON and the lines of `status`, which itself can only dial real sockets."""
-        client, dialer = await self.store(), self.network.dialer()
+        client = await self.store()
+        dialer = SimpleNamespace(endpoint=self.network.dialer().endpoint, can_dial=lambda _: True)
         records = await stream_nodes.records(client)
         seen = status.Cluster(
             members=[await stream_nodes.facts_of(record, dialer) for record in records],
@@ -138,7 +140,7 @@ async def test_a_sick_member_is_named_with_the_answer_of_the_store():
         found, lines = await cluster.status()
         (sick,) = [one for one in found["members"] if one["sick"]]
         assert sick["name"] == "b" and ANSWER in sick["sick"]
-        assert ["b", "sick"] in [line.split()[:2] for line in lines]
+        assert ["b", "b", "sick"] in [line.split()[:3] for line in lines]  # name, address, state
         assert any(line.startswith(problem) for line in lines)
         await cluster.lose_store("")
         began, ended, moved = await cluster.audit()
