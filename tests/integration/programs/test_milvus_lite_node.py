@@ -396,9 +396,9 @@ def test_every_request_of_the_engine_is_a_change_or_a_read():
 
 
 def test_a_url_without_its_scheme_does_not_become_a_directory(tmp_path):
-    from examples.milvus_lite_node import check_places
+    from examples.milvus_lite_node import check_arguments
 
     with pytest.raises(SystemExit, match="write s3://"):
-        check_places(tmp_path, "localhost:9000/bucket")
+        check_arguments(tmp_path, "localhost:9000/bucket")
     for target in "./localhost:9000/bucket", "s3://bucket/search", "a:7300,b:7300", "unix:/a/b":
-        check_places(tmp_path, target)
+        check_arguments(tmp_path, target)
