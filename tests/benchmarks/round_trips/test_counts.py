@@ -47,7 +47,7 @@ COUNTS = {
     "DescribeConfigs": (0, 0, 0),
     "CreateTopics": (4, 12, 6),
     "DeleteTopics": (6, 13, 7),
-    "CreatePartitions": (33, 42, 46),
+    "CreatePartitions": (33, 46, 48),
     "AlterConfigs": (14, 17, 14),
     "IncrementalAlterConfigs": (14, 17, 14),
     "AlterPartitionReassignments": (0, 0, 0),
