@@ -103,6 +103,7 @@ class LocalServer:
             task = self._scope.background(self._serve(sock), "serve a local process")
             self._connections.add(task)
             # A task that is cancelled before its start runs no cleanup of its own.
+            # mypy cannot infer the type of a lambda that has a default.
             task.add_done_callback(lambda _, sock=sock: sock.close())  # type: ignore[misc]
 
     async def _serve(self, sock: socket.socket) -> None:
