@@ -16,6 +16,7 @@ COSTLY = [
     "releases: 3 terms, 1 batches, 1 cuts, release",
     "deletion: 2 terms, 2 batches, 1 cuts, delete, create, late create",
     "a+b, transactions (2,), 1 replacements, skips, strays",
+    "queue: a job crashes, limit 3, with reports",
     "queue: one message, three returns, two takeovers",
     "the key of the sealed object is without E",
     "the epoch alone makes the owner",

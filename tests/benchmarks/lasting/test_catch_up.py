@@ -9,7 +9,7 @@ from tests.processes import clean_env
 from tests.seeds import ROOT
 
 
-@pytest.mark.deep
+@pytest.mark.integration
 @pytest.mark.timeout(300)
 def test_every_reader_gets_all_rows():
     pytest.importorskip("confluent_kafka")

@@ -14,6 +14,7 @@ def test_concurrent_creations_share_their_writes():
     assert run_model(short_channels.first_send)["puts_concurrent"] <= 2.5
 
 
+@pytest.mark.slow
 def test_channels_that_have_ended_leave_no_metadata():
     work = partial(turnover.turnover, channels=200, rounds=1)
     (before, after), _ = run_model(work)

@@ -10,13 +10,12 @@ from tests.kit.rig.run import TIED
 from tests.processes import clean_env
 from tests.seeds import ROOT
 
-BUCKET = pytest.param(
-    "bucket", marks=[pytest.mark.slow, pytest.mark.skipif(not GO, reason=NEEDS_GO)]
-)
+BUCKET = pytest.param("bucket", marks=pytest.mark.skipif(not GO, reason=NEEDS_GO))
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("store", [pytest.param("disk", marks=pytest.mark.deep), BUCKET])
+@pytest.mark.parametrize("store", ["disk", BUCKET])
 def test_every_row_is_measured(store, tmp_path):
     pytest.importorskip("rocksdict")
     small = ["--state-mb", "10", "--tenants", "3", "--idle-s", "0", "--dir", str(tmp_path)]

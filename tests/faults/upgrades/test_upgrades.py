@@ -14,5 +14,6 @@ def test_an_upgrade_loses_nothing(line, tmp_path):
     assert play(line, tmp_path).is_good
 
 
+@pytest.mark.slow
 def test_the_history_of_a_released_cluster_is_archived(tmp_path):
     assert play("upgrade-to-archive", tmp_path).is_good

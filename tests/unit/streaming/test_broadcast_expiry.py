@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from tests.tiers import first_in_ci
 from tests.unit.streaming.coordinator.test_broadcasting import running
 
 import woodpecker as wp
@@ -49,6 +50,7 @@ async def stored(store):
     return [one.key.split("/")[1] for one in found]
 
 
+@pytest.mark.parametrize("connect", first_in_ci(1, ["memory", "bucket"]), indirect=True)
 @on_virtual_time
 async def test_a_broadcast_without_a_key_is_forgotten_after_an_hour_and_one_with_a_key_never(
     connect,

@@ -162,6 +162,7 @@ def test_attributes_leave_both_slots_of_the_catalog():
     on_stores(Kind.OBJECT, scenario)
 
 
+@pytest.mark.slow
 def test_concurrent_erasures_share_their_rewrites_and_an_idle_log_then_falls_silent():
     async def scenario(scene, stores):
         await scene.fill(*NAMES)

@@ -132,6 +132,7 @@ async def reread_with_a_small_tail_buffer(monkeypatch, seed):
         return flood.figures.reread_bytes
 
 
+@pytest.mark.slow
 def test_copying_hurries_before_a_small_tail_buffer_loses_its_messages():
     # One slow upload is enough to lose some, so this compares the sums of several runs.
     def reread_bytes(time_left_ms, seed):

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import AsyncExitStack
 
 import pytest
+from tests.tiers import first_in_ci
 from tests.unit.streaming.replicas.kit import (
     Pausing,
     Rows,
@@ -74,7 +75,7 @@ async def test_a_changed_state_is_saved_every_so_often_however_often_it_restarts
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("options", [{}, {"snapshot_every_s": None}], ids=str)
+@pytest.mark.parametrize("options", first_in_ci(1, [{}, {"snapshot_every_s": None}]), ids=str)
 @on_virtual_time
 async def test_by_default_a_state_is_saved_an_hour_after_it_has_changed_and_only_then(options):
     async with database(1) as db, (state := Rows()).of(db.rows, **options) as replica:

@@ -490,7 +490,7 @@ async def test_a_deposed_coordinator_does_not_act_on_what_it_remembers(service, 
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", in_ci([0, 1], range(12)))
+@pytest.mark.parametrize("seed", in_ci([0], range(12)))
 @on_cluster(members=3)
 async def test_savers_and_a_loader_go_on_while_members_are_killed(service, seed):
     chance, stops = random.Random(seed), asyncio.Event()
