@@ -6,7 +6,7 @@ page fault for every 4 kB, which costs several times as much as filling it.
 
 import sys
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import cache, partial
 
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8  # malloc.h
 LEAST_AVAILABLE_BYTES = 2 << 30
@@ -40,10 +40,12 @@ def malloc_options(available_bytes: int, env: Mapping[str, str]) -> dict[int, in
     }
 
 
+@cache
 def keep_large_buffers() -> None:
     """Get some of that effect in a user's process, whose options are not ours to set.
 
     glibc keeps free memory up to twice the largest block that was freed. This one is never touched.
+    A second one would come from the heap and be zeroed, so only the first call does anything.
     """
     bytes(LARGEST_REUSED_BYTES - (2 << 20))
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from woodpecker.base.host.allocator import keep_large_buffers
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.ports import FrameMemory
 from woodpecker.streaming.transport import local_frames
@@ -44,6 +45,7 @@ class _End:
     """What both ends share. Their owner runs ``read`` and ``write`` as tasks."""
 
     def __init__(self, direct: Direct, what: str, *, reads_bursts: bool) -> None:
+        keep_large_buffers()  # the encoder would take page faults for each large frame
         self.what = what
         self._direct = direct
         self._route = _Route(direct)
