@@ -24,7 +24,7 @@ from woodpecker.log.segments.base import (
     SegmentStore,
     SegmentWriter,
 )
-from woodpecker.log.storage import creating
+from woodpecker.log.storage import creating, linking
 from woodpecker.log.storage.base import Buffer, ChecksumStore, Feature, ObjectInfo, ObjectStore
 
 LATE_MS = 3_000.0
@@ -170,6 +170,16 @@ class FaultyObjectStore:
         return await self.faults.around(
             "get", key, lambda: self.inner.get(key, start=start, length=length)
         )
+
+    async def can_link(self) -> bool:
+        return await linking.can_link(self.inner)
+
+    async def link(self, source: str, key: str) -> bool:
+        return await self.faults.around("link", key, lambda: linking.link(self.inner, source, key))
+
+    async def get_ranges(self, key: str, ranges: Sequence[tuple[int, int]]) -> Sequence[Buffer]:
+        get = partial(linking.get_ranges, self.inner, key, ranges)
+        return await self.faults.around("get", key, get)
 
     async def head(self, key: str) -> ObjectInfo | None:
         return await self.faults.around("head", key, lambda: self.inner.head(key))

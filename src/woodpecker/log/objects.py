@@ -8,6 +8,7 @@ version needs a new name.
 
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Literal
 
 from woodpecker.base.host.buffer_pool import BUFFERS
@@ -27,8 +28,8 @@ from woodpecker.log.formats import keys
 from woodpecker.log.rules.disk_space import Copy, may_copy
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.service_logs import check_free
-from woodpecker.log.storage import creating
-from woodpecker.log.storage.base import Buffer, ObjectStore, WideStream
+from woodpecker.log.storage import creating, linking
+from woodpecker.log.storage.base import Buffer, ObjectStore, Range, WideStream
 from woodpecker.log.storage.names import BulkLength
 from woodpecker.observability.names import Counter
 
@@ -190,6 +191,29 @@ class LogObjects:
         with suppress(NotFound):
             return (await self._env.adapters.objects(url).get(key, start=start, length=length))[0]
         return await self._search(await self._stores(), name, key, start, length)
+
+    async def read_ranges(
+        self, name: str, ranges: Sequence[Range], *, storage: int = 0
+    ) -> Sequence[Buffer]:
+        """Internal: like ``read`` for each of several ascending ranges."""
+        key = keys.caller_object(self._log_id, name)
+        storages = self._storages or (await self._manifest()).storages
+        url = storages[storage if 0 <= storage < len(storages) else 0]
+        with suppress(NotFound):
+            return await linking.get_ranges(self._env.adapters.objects(url), key, ranges)
+        for store in await self._stores():
+            with suppress(NotFound):
+                return await linking.get_ranges(store, key, ranges)
+        raise NotFound(f"log {self._log!r} has no object {name!r}")
+
+    async def link(self, name: str, source: str, *, storage: int) -> bool:
+        """Internal: name the object at the key ``source``, or return False if that is impossible."""
+        self._check_writable()
+        key, store = keys.caller_object(self._log_id, name), await self._store(storage)
+        link = partial(linking.link, store, source, key)
+        is_linked = await with_retries(self._env.runtime, link, OutcomeUnknown, tries=TRIES)
+        await self._confirm(store, key, name)
+        return is_linked
 
     async def list(self, prefix: str = "") -> list[LogObject]:
         """Return the objects whose names start with ``prefix``, sorted by name."""

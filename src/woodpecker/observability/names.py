@@ -134,6 +134,18 @@ class Counter(Name):
         (),
         "objects deleted from the archive",
     )
+    STREAM_ARCHIVE_LINKED = (
+        "stream_archive_linked_bytes",
+        "bytes",
+        (),
+        "payloads that the archive has linked instead of copying them",
+    )
+    STREAM_ARCHIVE_LATE_COPIED = (
+        "stream_archive_late_copied_bytes",
+        "bytes",
+        (),
+        "linked payloads that were copied after all, because they outlived their file",
+    )
     STREAM_SIGNALS = (
         "stream_signals",
         "signals",

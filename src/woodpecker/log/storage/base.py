@@ -13,6 +13,8 @@ from typing import Literal, Protocol, runtime_checkable
 from woodpecker.base.lazy_dataclasses import dataclass
 
 Buffer = bytes | bytearray | memoryview
+Range = tuple[int, int]
+"""A start and a length."""
 Feature = Literal["create_if_absent", "compare_and_swap"]
 
 
@@ -163,3 +165,23 @@ class ChecksumStore(Protocol):
         True proves that the object has the bytes that ``data`` had while it was sent. False proves
         nothing. The call fails only where ``create`` could, and leaves no other object behind.
         """
+
+
+@runtime_checkable
+class LinkingStore(Protocol):
+    """An optional capability of an ``ObjectStore``. Use it through ``linking.py``."""
+
+    async def can_link(self) -> bool:
+        """Return whether ``link`` is likely to work, and many small reads are cheap."""
+
+    async def link(self, source: str, key: str) -> bool:
+        """Give an object a second key without copying it, or return False if that is impossible.
+
+        The new key is durable on return, and deleting either leaves the other whole. Repeating the
+        call is harmless.
+
+        Raises: NotFound: the source is gone. OutcomeUnknown, Unavailable: as in ``create``.
+        """
+
+    async def get_ranges(self, key: str, ranges: Sequence[Range]) -> Sequence[Buffer]:
+        """Do the same as ``get`` for each range, in one request. The key must be durable."""

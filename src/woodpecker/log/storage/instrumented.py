@@ -4,8 +4,15 @@ from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from pathlib import Path
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.log.storage import creating
-from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, ObjectStore, scrub_objects
+from woodpecker.log.storage import creating, linking
+from woodpecker.log.storage.base import (
+    Buffer,
+    Feature,
+    ObjectInfo,
+    ObjectStore,
+    Range,
+    scrub_objects,
+)
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter, Histogram
 from woodpecker.observability.requests import Requests
@@ -63,6 +70,19 @@ class InstrumentedStore:
             data, info = await self._inner.get(key, start=start, length=length)
         self._observer.count(Counter.STORE_RECEIVED_BYTES, len(data))
         return data, info
+
+    async def can_link(self) -> bool:
+        return await linking.can_link(self._inner)
+
+    async def link(self, source: str, key: str) -> bool:
+        with self._requests.one("link"):
+            return await linking.link(self._inner, source, key)
+
+    async def get_ranges(self, key: str, ranges: Sequence[Range]) -> Sequence[Buffer]:
+        with self._requests.one("get"):
+            parts = await linking.get_ranges(self._inner, key, ranges)
+        self._observer.count(Counter.STORE_RECEIVED_BYTES, sum(map(len, parts)))
+        return parts
 
     async def head(self, key: str) -> ObjectInfo | None:
         with self._requests.one("head"):

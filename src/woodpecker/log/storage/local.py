@@ -36,7 +36,7 @@ from woodpecker.log.disk.reserve import DiskReserve
 from woodpecker.log.formats import endmark, notes
 from woodpecker.log.rules.file_rules import UNIT_BYTES
 from woodpecker.log.storage import local_files as files
-from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, Range
 from woodpecker.log.storage.local_large import LargeWriter, check_end, read_direct
 from woodpecker.log.storage.local_mount import Mount
 from woodpecker.log.storage.local_paths import KeyPaths
@@ -181,6 +181,18 @@ class LocalObjectStore:
         """Return whether each write is known to be synced and checked, as on a local disk [L63]."""
         return self._mount.is_local or await self._read("probe", lambda: self._mount.is_local)
 
+    async def can_link(self) -> bool:
+        """Return whether this is a local disk. Over a network, each small read is a round trip."""
+        return await self.checks_writes()
+
+    async def link(self, source: str, key: str) -> bool:
+        """Make a hard link, as the port describes."""
+        return await self._write(key, partial(self._link, source, key))
+
+    async def get_ranges(self, key: str, ranges: Sequence[Range]) -> Sequence[Buffer]:
+        """Read parts of a file with one call of a thread."""
+        return await self._read(key, partial(self._get_ranges, key, ranges))
+
     async def scrub(self, prefix: str) -> None:
         """Remove abandoned temporary files and the old versions of records, as the port describes."""
         now_ms = await self.clock_ms() or 0
@@ -213,6 +225,36 @@ class LocalObjectStore:
             if not temp.link_to(path):
                 raise AlreadyExists(f"{self.url}: object {path} already exists")
             return temp.settle_at(path).etag
+
+    def _link(self, source: str, key: str) -> bool:
+        path = self._paths.of(key)
+        self._directories.ensure(os.path.dirname(path))
+        try:
+            return files.link_durably(self._paths.of(source), path)
+        except FileNotFoundError:
+            self._directories.forget()
+            raise NotFound(f"{self.url}: no object {source}") from None
+
+    def _get_ranges(self, key: str, ranges: Sequence[Range]) -> Sequence[Buffer]:
+        try:
+            return self._mount.look_up(partial(self._read_ranges, ranges), self._paths.of(key))
+        except FileNotFoundError, NotADirectoryError:
+            raise NotFound(f"{self.url}: no object {key}") from None
+
+    def _read_ranges(self, ranges: Sequence[Range], path: str) -> Sequence[Buffer]:
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            size_bytes = os.fstat(fd).st_size
+            return [self._read_range(fd, size_bytes, start, length) for start, length in ranges]
+        finally:
+            os.close(fd)
+
+    def _read_range(self, fd: int, size_bytes: int, start: int, length: int | None) -> Buffer:
+        first, end = byte_range(size_bytes, start, length)
+        is_bulk = isinstance(length, BulkLength) and self._is_large(size_bytes, end - first)
+        if is_bulk and (data := read_direct(fd, first, end)) is not None:
+            return data
+        return files.read_range(fd, first, end)
 
     def _write_and_sync(self, temp: files.TempFile, data: memoryview) -> None:
         if len(data) > LARGE_BYTES:
@@ -277,11 +319,7 @@ class LocalObjectStore:
             facts = files.facts_of(status)
             if not facts.settled:
                 files.settle(path)
-            first, end = byte_range(facts.size, start, length)
-            is_bulk = isinstance(length, BulkLength) and self._is_large(facts.size, end - first)
-            if is_bulk and (data := read_direct(fd, first, end)) is not None:
-                return data, _info(key, facts)
-            return files.read_range(fd, first, end), _info(key, facts)
+            return self._read_range(fd, facts.size, start, length), _info(key, facts)
         finally:
             os.close(fd)
 

@@ -19,7 +19,7 @@ from typing import Self
 from woodpecker.base.host.directories import sync_directory
 from woodpecker.base.host.file_names import unmark_case
 from woodpecker.base.host.permissions import DIRECTORY_MODE, FILE_MODE, fit_directory, fit_in
-from woodpecker.base.host.syncs import NoFullSync
+from woodpecker.base.host.syncs import NoFullSync, sync_file
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.file_pool import BYTES_PER_TICK, begin_step
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
@@ -261,6 +261,35 @@ class TempFile:
         except OSError as second:
             raise _unclear(target, error) from second
         return (found.st_ino, found.st_dev) == (mine.st_ino, mine.st_dev)
+
+
+def link_durably(source: str, target: str) -> bool:
+    """Give a synced file another name. Return False if the file system does not allow that.
+
+    Raises:
+        OutcomeUnknown: it may have the name, durable or not.
+        OSError: it certainly has not.
+    """
+    begin_step()
+    try:
+        os.link(source, target)
+    except FileExistsError:
+        if not os.path.samefile(source, target):
+            raise
+    except OSError as error:
+        if error.errno in (*_NO_LINKS, errno.EXDEV):
+            return False
+        if error.errno in _REFUSED:
+            raise
+        raise _unclear(target, error) from error
+    try:
+        # The count of its names belongs to the file, and not to the directory.
+        with open(target, "rb", buffering=0) as file:
+            sync_file(file.fileno())
+    except OSError as error:
+        raise _unclear(target, error) from error
+    settle(target)
+    return True
 
 
 def _unclear(target: str, error: OSError) -> OutcomeUnknown:

@@ -6,7 +6,7 @@ from pathlib import Path
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import AlreadyExists, Closed, Conflict, NotFound
-from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, Range
 from woodpecker.log.storage.names import byte_range, check_key
 
 PAGE_OBJECTS = 1000
@@ -20,9 +20,14 @@ class _Stored:
 
 
 class MemoryBucket:
-    """The objects themselves; several stores in one process may share one bucket."""
+    """The objects themselves; several stores in one process may share one bucket.
 
-    def __init__(self) -> None:
+    Args:
+        links: whether an object can get a second key, as on a disk.
+    """
+
+    def __init__(self, *, links: bool = False) -> None:
+        self.links = links
         self.objects: dict[str, _Stored] = {}
         self.writes = 0
 
@@ -83,6 +88,20 @@ class MemoryObjectStore:
             raise NotFound(f"{self._url}: no object {key}")
         first, end = byte_range(len(found.data), start, length)
         return memoryview(found.data)[first:end], _info(key, found)
+
+    async def can_link(self) -> bool:
+        return self._bucket.links
+
+    async def link(self, source: str, key: str) -> bool:
+        self._check(key)
+        if self._bucket.links:
+            if source not in self._bucket.objects:
+                raise NotFound(f"{self._url}: no object {source}")
+            self._bucket.objects.setdefault(key, self._bucket.objects[source])
+        return self._bucket.links
+
+    async def get_ranges(self, key: str, ranges: Sequence[Range]) -> Sequence[Buffer]:
+        return [(await self.get(key, start=start, length=length))[0] for start, length in ranges]
 
     async def head(self, key: str) -> ObjectInfo | None:
         self._check(key)

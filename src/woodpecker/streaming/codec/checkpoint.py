@@ -26,6 +26,7 @@ from woodpecker.streaming.codec.shared_numbers import SharedNumbers
 from woodpecker.streaming.core.archive.kept import Marks
 from woodpecker.streaming.core.archive.records import ArchiveObject, Policy, Slice
 from woodpecker.streaming.core.batch_meta import TableLimits
+from woodpecker.streaming.core.features import LINKED_FILES
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.members import ConsumerGroup
 from woodpecker.streaming.core.groups.share import ShareGroup
@@ -269,6 +270,10 @@ def _format_of(fold: Fold) -> int:
     if fold.last_writes or fold.time_marks:
         return 9
     if any(map(needs_level_12, fold.queues.values())):
+        return 9
+    if fold.features >= LINKED_FILES and any(
+        obj.is_linked for obj in fold.archive_objects.values()
+    ):
         return 9
     if fold.writes_from >= 0 or fold.holds or fold.releases:
         return 8

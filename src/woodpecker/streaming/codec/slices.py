@@ -7,13 +7,15 @@ of ``Entry`` values, and may be compressed as a whole.
 The fold has the digest of the index, and the index has the digests of the blocks. Nothing in a slice
 depends on where it lies, so it can be moved to another object unchanged. An object is only its
 slices, one after another. Nothing reads the vcid, which in a restored channel is the original's.
+
+A slice may be stored without its large payloads (``links.py``), which changes none of this.
 """
 
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence
 from functools import lru_cache
 from operator import attrgetter
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 import msgspec
 from msgspec import Struct, structs
@@ -120,6 +122,14 @@ class BlockInfo(Struct, frozen=True, array_like=True, gc=False):
     newest_ms: int
 
 
+class LargeRun(NamedTuple):
+    """The payloads of one batch of the log, which are every second part of a slice from ``part`` on."""
+
+    part: int
+    seq: int
+    lengths: list[int]
+
+
 def _rows(column: PackedProperties) -> list[msgspec.Raw]:
     return [*map(msgspec.Raw, column.rows)]
 
@@ -138,15 +148,25 @@ class SliceWriter:
     Large payloads are not copied unless they are compressed. They become parts of the slice as they
     are, so their only copy is the one into the archive object.
 
+    Args:
+        link_bytes: batches with payloads of this size are noted in ``large``, unless it is 0.
+
     Attributes:
+        large: those batches, complete after ``finish``.
+        large_bytes: the size of their payloads so far.
         content_bytes: the size of the messages so far.
         size_bytes: the approximate size of the slice so far. It is 0 while the slice is empty.
     """
 
     def __init__(
-        self, vcid: int, block_bytes: int, compression: int = NONE, *, has_end_index: bool = False
-    ) -> None:
+        self, vcid: int, block_bytes: int, compression: int = NONE, *, has_end_index: bool = False,
+        link_bytes: int = 0,
+    ) -> None:  # fmt: skip
         self.vcid = vcid
+        self.large: list[LargeRun] = []
+        self.large_bytes = 0
+        self._link_bytes = link_bytes if compression == NONE else 0
+        self._lengths: dict[int, list[int]] = {}  # of the large ones among ``_entries``
         self.content_bytes = 0
         self.size_bytes = 0
         self._block_bytes = block_bytes
@@ -162,6 +182,8 @@ class SliceWriter:
 
     def add(self, entry: Entry) -> bool:
         """Append an entry, which must not change afterwards. Return whether a block was encoded."""
+        if 0 < self._link_bytes <= entry.size_bytes and entry.kind != TRANSACTION:
+            self._note_if_large(entry)
         self._entries.append(entry)
         self.content_bytes += entry.size_bytes
         self.size_bytes += entry.size_bytes + _OVERHEAD_BYTES + 2 * len(entry.payloads)
@@ -198,12 +220,30 @@ class SliceWriter:
         )
         return stored, parts
 
+    def _note_if_large(self, entry: Entry) -> None:
+        size_bytes = sum(lengths := [*map(len, entry.payloads)])
+        # Readers would have to put many small payloads back one by one.
+        least_bytes = len(lengths) * min(SHARED_PAYLOAD_BYTES, self._link_bytes)
+        if size_bytes >= max(self._link_bytes, least_bytes):
+            self._lengths[len(self._entries)] = lengths
+            self.large_bytes += size_bytes
+
+    def _place_large(self, entries: Sequence[Entry]) -> None:
+        part = len(self._parts) + 2  # after the index, and what precedes the first payload
+        for number, entry in enumerate(entries):
+            if lengths := self._lengths.pop(number, None):
+                self.large.append(LargeRun(part, entry.seq, lengths))
+            part += 2 * len(entry.payloads)
+
     def _cut_block(self) -> None:
         entries, self._entries = self._entries, []
         if not self._index:
             self._first = entries[0].offset, entries[0].seq, entries[0].tick
         payloads = sum(map(len, map(_PAYLOADS, entries)))
         is_large = self.size_bytes - self._stored_bytes >= payloads * SHARED_PAYLOAD_BYTES
+        if self._lengths:
+            is_large = True
+            self._place_large(entries)
         if is_large and self._compression == NONE:
             parts, compression = _parts_of(entries), NONE
             raw_bytes = size_bytes = sum(map(len, parts))
@@ -241,11 +281,11 @@ def _parts_of(entries: Sequence[Entry]) -> list[bytes]:
         fields = structs.astuple(entry)
         between += b"\x9f" + _encode(fields[:10])[1:] + array_header(len(payloads))
         if len(payloads) == 1:
-            parts += between + _bytes_header(len(payloads[0])), payloads[0]
+            parts += between + bytes_header(len(payloads[0])), payloads[0]
             between = b""
         elif payloads:
             pairs = [b""] * (2 * len(payloads))
-            pairs[::2], pairs[1::2] = map(_bytes_header, map(len, payloads)), payloads
+            pairs[::2], pairs[1::2] = map(bytes_header, map(len, payloads)), payloads
             pairs[0], between = between + pairs[0], b""
             parts += pairs
         between += _encode(fields[11:])[1:]
@@ -260,7 +300,8 @@ def _read_array_header(view: memoryview) -> tuple[int, int]:
 
 
 @lru_cache(maxsize=4096)
-def _bytes_header(size_bytes: int) -> bytes:
+def bytes_header(size_bytes: int) -> bytes:
+    """Return what msgpack puts before a payload."""
     if size_bytes < 1 << 8:
         return b"\xc4" + size_bytes.to_bytes(1)
     if size_bytes < 1 << 16:
@@ -369,6 +410,7 @@ def joined_slice(
         content_bytes=sum(slice_.content_bytes for slice_ in old),
         tombstones_us=max(slice_.tombstones_us for slice_ in old),
         has_unreadable=any(slice_.has_unreadable for slice_ in old),
+        links=None,
     )
     return made, index
 

@@ -25,7 +25,8 @@
        subscriptions, queues, groups and replicas have owners; the permissions ``use`` and ``save``;
        finished channels; the time of the last write, and expiry;
        messages with ``deliver_after_s``, and the timetables of queues; erasure;
-       intents and floors in the catalog's head; restores of several topics into one log
+       intents and floors in the catalog's head; restores of several topics into one log;
+       the archive links the files of segments
 =====  =======================================================================================
 
 A new store begins at the newest level, and the level is never lowered. This version serves stores from
@@ -77,6 +78,8 @@ SHARED_RESTORES = 12
 EXPIRY = 12
 # An older leader would deliver delayed jobs at once, and could not read a queue's timetable [C1610].
 DELAYED_JOBS = 12
+# An older leader could not read a slice whose payloads lie in a linked file.
+LINKED_FILES = 12
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Closed, OutcomeUnknown, Unavailable
-from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, Range
 from woodpecker.log.storage.checksums import PROBE, Checksum, Checksums
 from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.sim.gateway import Gateway
@@ -102,6 +102,24 @@ class SimObjectStore:
             f"get {kind_of(key)}",
             f"get {name_of(key)}",
             lambda: now(self._inner.get(key, start=start, length=length)),
+        )
+
+    async def can_link(self) -> bool:
+        return self._bucket.links
+
+    async def link(self, source: str, key: str) -> bool:
+        return await self._write(
+            f"link {kind_of(key)}",
+            f"link {name_of(source)} as {name_of(key)}",
+            lambda: now(self._inner.link(source, key)),
+            WRITE_FAULTS,
+        )
+
+    async def get_ranges(self, key: str, ranges: Sequence[Range]) -> Sequence[Buffer]:
+        return await self._read(
+            f"get {kind_of(key)}",
+            f"get {len(ranges)} ranges of {name_of(key)}",
+            lambda: now(self._inner.get_ranges(key, ranges)),
         )
 
     async def head(self, key: str) -> ObjectInfo | None:

@@ -15,7 +15,7 @@ from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.splits.layout import log_of
-from woodpecker.streaming.node.archive.checked_blocks import Kept, checking_slice, kept_in
+from woodpecker.streaming.node.archive.checked_blocks import Kept, checking_stored, kept_in
 from woodpecker.streaming.node.upkeep import forks
 
 
@@ -57,7 +57,7 @@ class ObjectChecks:
         # If several folds list a slice, the key leaves only the check of the one added last.
         return {
             slice_.at: partial(
-                checking_slice, slice_, kept, f"channel {channel!r} is damaged in {where}"
+                checking_stored, slice_, kept, f"channel {channel!r} is damaged in {where}"
             )
             for channel, kept, slice_ in self._slices[pchannel].get(name, ())
         }

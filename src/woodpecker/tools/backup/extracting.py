@@ -18,6 +18,8 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.log.formats.block import Buffer
 from woodpecker.log.integrity.large_objects import Checker, ReadRange, in_parts
+from woodpecker.log.storage.base import Range
+from woodpecker.log.storage.linking import read_in_spans
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.broadcast_origin import with_origin
 from woodpecker.streaming.codec.cursors import decode_cursor
@@ -51,6 +53,7 @@ from woodpecker.streaming.node.archive.checked_blocks import (
     read_blocks,
 )
 from woodpecker.streaming.node.archive.copying import entry_of, transaction_entry
+from woodpecker.streaming.node.archive.resolving import SliceBytes
 from woodpecker.streaming.node.read.log_batch import LogBatch, size_of
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 from woodpecker.streaming.node.upkeep import forks
@@ -99,6 +102,21 @@ class SliceReader:
     def _checker(self) -> Checker:
         check = partial(checking_slice, self.of, self.kept, self.where)
         return Checker({0: check}, self.of.size_bytes)
+
+
+@dataclass(frozen=True, slots=True)
+class _CopiedObjects:
+    """The objects of a log in a backup, which has no storages."""
+
+    log: StoredLog
+
+    async def read(self, name: str, *, start: int, length: int, storage: int) -> Buffer:
+        return await self.log.read_object(name, start, length)
+
+    async def read_ranges(
+        self, name: str, ranges: Sequence[Range], *, storage: int
+    ) -> Sequence[Buffer]:
+        return await read_in_spans(partial(self.log.read_object, name), ranges)
 
 
 def _checked(checker: Checker, part: Buffer) -> Buffer:
@@ -215,13 +233,11 @@ class BackedUpService:
         fold = await self.fold(pchannel)
 
         async def load(vcid: int, slice_: Slice) -> tuple[int, SliceReader, Buffer | None]:
-            stored = fold.archive_objects[slice_.token]
-            log, name = await self._log(stored.stored_in or pchannel), name_of(stored)
-
-            async def read(start: int, length: int) -> Buffer:
-                return await log.read_object(name, slice_.at + start, length)
-
-            where = f"the copy of log {log.name!r}, object {name}"
+            table = fold.archive_objects
+            rows = [table[token] for token, _ in slice_.uses]
+            logs = {row: await self._log(row.stored_in or pchannel) for row in rows}
+            where = f"the copy of log {logs[rows[0]].name!r}, object {name_of(rows[0])}"
+            read = SliceBytes(slice_, table, lambda row: _CopiedObjects(logs[row]), where).read
             reader = SliceReader(slice_, kept_in(fold, vcid), read, where)
             is_large = slice_.size_bytes > LARGE_SLICE_BYTES
             return vcid, reader, None if is_large else await reader.whole()

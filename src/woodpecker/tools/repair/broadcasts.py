@@ -13,7 +13,6 @@ from woodpecker.base.runtime.waves import in_pool
 from woodpecker.base.text import counted
 from woodpecker.errors import Corrupt, NotFound, OutOfRange
 from woodpecker.log.environment import Environment
-from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.handle import Log
 from woodpecker.log.read.written import written_batches
 from woodpecker.streaming.codec import records as codec
@@ -39,6 +38,7 @@ from woodpecker.streaming.core.splits.layout import ancestry
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.checked_blocks import read_blocks
 from woodpecker.streaming.node.archive.copying import entry_of
+from woodpecker.streaming.node.archive.resolving import SliceBytes
 from woodpecker.streaming.node.read.log_batch import pieces_of
 from woodpecker.tools.repair.report import Findings
 from woodpecker.tools.repair.service_survey import LOGS_AT_ONCE, Survey, fold_of
@@ -164,13 +164,11 @@ class BroadcastRecovery:
             self._has_removals = True
 
     async def _in_slice(self, name: str, fold: Fold, slice_: Slice) -> AsyncIterator[Entry]:
-        stored = fold.archive_objects[slice_.token]
-        objects, where = self._log(stored.stored_in or name).objects, name_of(stored)
-
-        async def read(at: int, length: int) -> Buffer:
-            start = slice_.at + at
-            return await objects.read(where, start=start, length=length, storage=stored.storage)
-
+        table = fold.archive_objects
+        where = name_of(table[slice_.token])
+        read = SliceBytes(
+            slice_, table, lambda obj: self._log(obj.stored_in or name).objects, where
+        ).read
         async for block, data in read_blocks(read, slice_, where):
             for entry in decode_block(data, block):
                 if entry.kind == PLAIN and entry.span == entry.messages == 1:

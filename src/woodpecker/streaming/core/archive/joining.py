@@ -37,6 +37,8 @@ COLD_SPAN_US = 14 * 86_400_000_000
 JOINS_BIT = 1 << 63
 # A row takes about 100 bytes of a checkpoint, so in this many it adds up to a block.
 CHECKPOINTS_A_BLOCK = 2_600
+# In intervals. The slices of a linked file should expire within the time for which its release waits.
+LINKED_SPAN = merging.MOVE_PATIENCE // 2
 _GOLDEN_RATIO = 0.6180339887
 
 
@@ -199,11 +201,15 @@ class _Channel:
     def merges(self, first: int) -> Iterator[Run]:
         slices, block_bytes = self._archive.slices, self._settings.archive_block_bytes
         most_bytes = merging.slice_bytes_of(self._fold, self._vcid, self._settings)
+        linked_us = LINKED_SPAN * self._settings.archive_interval_ms * 1000
         while first < len(slices):
             end, limit = first, min(first + MOST_PARTS, len(slices))
+            # Slices with links are merged without their payloads, so larger ones are worth it too.
+            is_linked = slices[first].links is not None and weight_of(slices[first]) >= block_bytes
+            span_us = min(self._span_us, linked_us) if is_linked else self._span_us
             while (
                 end < limit
-                and weight_of(slices[end]) < block_bytes
+                and (slices[end].links if is_linked else weight_of(slices[end]) < block_bytes)
                 and not self._is_left_alone(slices[end])
             ):
                 end += 1
@@ -214,7 +220,7 @@ class _Channel:
             small, first = slices[first:end], end
             runs = [Run(Fate.WAITING, small)]
             if len(small) >= merging.FEWEST:
-                runs = list(merging.merges_among(small, most_bytes, self._span_us, lambda _: False))
+                runs = list(merging.merges_among(small, most_bytes, span_us, lambda _: False))
             # Slices that are followed by one which is never merged wait for nothing.
             is_closed = end < limit and self._fate_alone(slices[end]) is not Fate.WAITING
             if is_closed and all(run.fate is not Fate.MERGE for run in runs):

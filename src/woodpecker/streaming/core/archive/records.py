@@ -35,6 +35,20 @@ class Policy(Struct, frozen=True, array_like=True):
 DEFAULT_POLICY = Policy()
 
 
+class Links(Struct, frozen=True, array_like=True, gc=False):
+    """Says that a slice is stored without its large payloads, which lie in linked files.
+
+    Attributes:
+        stored_bytes: what the slice takes of its own object, including the map with which it begins.
+        map_bytes: the size of that map, which says where the payloads are.
+        files: the token of each linked file, and how many of its bytes the slice uses.
+    """
+
+    stored_bytes: int
+    map_bytes: int
+    files: tuple[tuple[int, int], ...]
+
+
 class Slice(Struct, frozen=True, array_like=True, gc=False):
     """Where one slice is stored, and which messages it holds. It is never empty.
 
@@ -44,7 +58,7 @@ class Slice(Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         token: identifies its object.
         at: the position of its first byte in the object.
-        size_bytes: its stored size, including the index with which it begins.
+        size_bytes: its size, including the index with which it begins and any linked payloads.
         digest: the XXH3-64 digest of the index, which in turn has the digests of the blocks.
         newest_ms: the newest create time in it.
         content_bytes: the size of its messages, as quotas and retention by size count it.
@@ -53,6 +67,7 @@ class Slice(Struct, frozen=True, array_like=True, gc=False):
         has_unreadable: a compaction found a batch in it that cannot be unpacked.
         end_index: the index after that of its last message's position, or 0 if it was written
             below feature level 5. With it, the slice can expire without being read [C122].
+        links: None if all its bytes are in its object.
     """
 
     token: int
@@ -72,6 +87,24 @@ class Slice(Struct, frozen=True, array_like=True, gc=False):
     tombstones_us: int = 0
     has_unreadable: bool = False
     end_index: int = 0
+    links: Links | None = None
+
+    @property
+    def stored_bytes(self) -> int:
+        """What it takes of its own object."""
+        return self.size_bytes if self.links is None else self.links.stored_bytes
+
+    @property
+    def files(self) -> tuple[tuple[int, int], ...]:
+        """The token of each linked file that it needs, with the bytes that it uses there."""
+        return () if self.links is None else self.links.files
+
+    @property
+    def uses(self) -> tuple[tuple[int, int], ...]:
+        """The same for all objects that it needs, beginning with its own."""
+        if self.links is None:
+            return ((self.token, self.size_bytes),)
+        return (self.token, self.links.stored_bytes), *self.links.files
 
     @property
     def location(self) -> tuple[int, int]:
@@ -90,6 +123,7 @@ class ArchiveObject(Struct, frozen=True, array_like=True, gc=False):
         dead_tick: since when it has had dead bytes, or 0. The fold computes this as well.
         stored_in: the ancestor whose log stores it, or "" for this log [C213].
         others_bytes: the size of the slices that other logs may still list after a split [C216].
+        is_linked: it is the sealed file of a segment, and holds payloads instead of slices.
     """
 
     token: int
@@ -100,6 +134,7 @@ class ArchiveObject(Struct, frozen=True, array_like=True, gc=False):
     dead_tick: int = 0
     stored_in: str = ""
     others_bytes: int = 0
+    is_linked: bool = False
 
     @property
     def used_bytes(self) -> int:
@@ -157,3 +192,7 @@ class ChangeArchives(Struct, frozen=True, kw_only=True):
     objects: tuple[ArchiveObject, ...] = ()
     extensions: tuple[Extension, ...] = ()
     replacements: tuple[Replacement, ...] = ()
+
+
+class LinkArchives(ChangeArchives, frozen=True, kw_only=True):
+    """The same with slices that have links, which an older version must refuse to read [C49]."""

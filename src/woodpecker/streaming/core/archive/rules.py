@@ -24,6 +24,7 @@ from woodpecker.streaming.core.archive.records import (
     ArchiveObject,
     ChangeArchives,
     Extension,
+    LinkArchives,
     Policy,
     Replacement,
 )
@@ -129,7 +130,7 @@ def records_of(
     packed: list[Change] = []
     used = 0
     for change in changes:
-        size = 1 + len(change.slices)
+        size = 1 + len(change.slices) + sum(len(slice_.files) for slice_ in change.slices)
         if isinstance(change, Replacement):
             size += len(change.old) // 8 + 1
         if packed and used + size > _SLICES_A_RECORD:
@@ -142,8 +143,10 @@ def records_of(
 
 
 def _record(changes: list[Change], objects: Mapping[int, ArchiveObject]) -> ChangeArchives:
-    named = {slice_.token for change in changes for slice_ in change.slices}
-    return ChangeArchives(
+    slices = [slice_ for change in changes for slice_ in change.slices]
+    named = {token for slice_ in slices for token, _ in slice_.uses}
+    kind = LinkArchives if any(slice_.links for slice_ in slices) else ChangeArchives
+    return kind(
         objects=tuple(stored for token, stored in objects.items() if token in named),
         extensions=tuple(change for change in changes if isinstance(change, Extension)),
         replacements=tuple(change for change in changes if isinstance(change, Replacement)),

@@ -135,12 +135,14 @@ class ObjectTable(Table[int, ArchiveObject]):
     ) -> None:
         """Count slices as live. ``new`` describes the objects that may not be listed yet."""
         for slice_ in slices:
-            self._count(self.get(slice_.token) or new[slice_.token], slice_.size_bytes, tick)
+            for token, size_bytes in slice_.uses:
+                self._count(self.get(token) or new[token], size_bytes, tick)
 
     def drop_slices(self, slices: Iterable[Slice], tick: int) -> None:
         """Count slices as dead, and forget the objects that have no other."""
         for slice_ in slices:
-            self._count(self[slice_.token], -slice_.size_bytes, tick)
+            for token, size_bytes in slice_.uses:
+                self._count(self[token], -size_bytes, tick)
 
     def retaining_slices(self, archives: Iterable[Archive]) -> Steps[None]:
         """Keep the objects of one side of a split. The other side's slices stay live [C216]."""
@@ -148,7 +150,8 @@ class ObjectTable(Table[int, ArchiveObject]):
 
         def add_up(slices: list[Slice]) -> None:
             for slice_ in slices:
-                own[slice_.token] = own.get(slice_.token, 0) + slice_.size_bytes
+                for token, size_bytes in slice_.uses:
+                    own[token] = own.get(token, 0) + size_bytes
 
         def divide(rows: list[ArchiveObject]) -> None:
             for known in rows:
@@ -181,7 +184,8 @@ class ObjectTable(Table[int, ArchiveObject]):
         if not live_bytes:
             self.remove(known.token)
             return
-        has_dead = live_bytes + known.others_bytes < known.size_bytes
+        # A replacement that keeps its links counts them twice for a moment, which revives nothing.
+        has_dead = known.is_linked or live_bytes + known.others_bytes < known.size_bytes
         dead_tick = (known.dead_tick or tick) if has_dead else 0
         self.put(structs.replace(known, live_bytes=live_bytes, dead_tick=dead_tick))
 

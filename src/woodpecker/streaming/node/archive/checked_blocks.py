@@ -10,6 +10,7 @@ from typing import NamedTuple
 from woodpecker.errors import Corrupt
 from woodpecker.log.integrity import large_objects
 from woodpecker.log.integrity.large_objects import Check, ReadRange
+from woodpecker.streaming.codec.links import LinkMap
 from woodpecker.streaming.codec.slices import BlockInfo, check_block, decode_index
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.fold import Fold
@@ -69,6 +70,15 @@ def checking_slice(of: Slice, kept: Kept, where: str) -> Check:
                 damaged.add(first, block.end_offset)
         first = block.end_offset
     damaged.check()
+
+
+def checking_stored(of: Slice, kept: Kept, where: str) -> Check:
+    """Check as much of a slice as its own object can show."""
+    if of.links is None:
+        yield from checking_slice(of, kept, where)
+    else:
+        LinkMap((yield of.links.map_bytes), of, where=where)
+        decode_index((yield of.index_bytes), of, where=where)
 
 
 async def read_blocks(

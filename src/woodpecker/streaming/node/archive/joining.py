@@ -38,7 +38,10 @@ class Join:
         vcid: int,
         old: Sequence[Slice],
         policy: Policy,
+        *,
+        is_release: bool = False,
     ) -> None:
+        self._kind = Copy.BULK if is_release or len(old) == 1 else Copy.JOIN
         self._leader = leader
         self._store = leader.archive
         self._pace = pace
@@ -71,9 +74,9 @@ class Join:
             head: what a purge has left of a block. The next trim makes it purge this slice again,
                 so the slice gets no storage class, which would bill each copy for a month.
         """
-        store, kind = self._store, Copy.BULK if len(self._old) == 1 else Copy.JOIN
+        store = self._store
         rows = [row for row, _ in head] + [row for _, some in sources for row in some]
-        with store.new_object(kind) as new:
+        with store.new_object(self._kind) as new:
             made, index = joined_slice(self._vcid, parts, rows, new.token, 0)
             new.add_made(self._vcid, made, ())
             first = b"".join([index, *(data for _, data in head)])

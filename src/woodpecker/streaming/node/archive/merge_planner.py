@@ -10,7 +10,7 @@ from msgspec import Struct
 from woodpecker.log.objects import storages_with_class
 from woodpecker.log.rules.disk_space import PartlyDead
 from woodpecker.streaming.core.agenda import Agenda
-from woodpecker.streaming.core.archive import joining
+from woodpecker.streaming.core.archive import joining, linking
 from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.archive.merging import (
     Fate,
@@ -35,6 +35,8 @@ class Job(Struct, frozen=True):
     Attributes:
         policy: the channel's policy when the job was planned [C52].
         turn: the number of jobs of the same kind that the channel has before this one.
+        keeps_links: linked payloads stay in their files, and ``size_bytes`` leaves them out.
+        is_release: its purpose is to free linked files, so it must not wait as a join may.
     """
 
     vcid: int
@@ -43,10 +45,18 @@ class Job(Struct, frozen=True):
     policy: Policy
     is_merge: bool = False
     turn: int = 0
+    keeps_links: bool = False
+    is_release: bool = False
 
     @property
     def is_join(self) -> bool:
-        return not self.is_merge and len(self.old) > 1
+        return not (self.is_merge or self.is_release) and len(self.old) > 1
+
+
+def _merge_job(vcid: int, old: tuple[Slice, ...], policy: Policy, turn: int) -> Job:
+    keeps_links = not policy.compact and linking.keeps_links(old)
+    size_bytes = sum(slice_.stored_bytes for slice_ in old) if keeps_links else _size_of(old)
+    return Job(vcid, old, size_bytes, policy, is_merge=True, turn=turn, keeps_links=keeps_links)
 
 
 class OldRange(Struct, frozen=True, gc=False):
@@ -132,6 +142,8 @@ class MergePlanner:
         self._seen = 0
         self._excess = 0  # the slices that further joins should remove in this pass
         self._due_ticks: dict[int, int] = {}  # since when each object has been worth rewriting
+        self._released_us = leader.sequencer.clock_us  # when aged files were last chosen
+        self._releasing: set[int] = set()  # those of them that are still listed
 
     @property
     def _listed(self) -> Iterable[int]:
@@ -202,7 +214,7 @@ class MergePlanner:
             is_settled &= fate is Fate.SETTLED
             is_merged &= fate is Fate.SETTLED or fate is Fate.KEPT
             if fate is Fate.MERGE:
-                jobs.append(Job(vcid, old, _size_of(old), policy, is_merge=True, turn=len(jobs)))
+                jobs.append(_merge_job(vcid, old, policy, len(jobs)))
             elif fate is Fate.KEPT:
                 known.kept = old[-1].end_offset
             elif fate is Fate.SETTLED and not is_settled:
@@ -316,7 +328,9 @@ class MergePlanner:
             search.is_settled = False
             search.is_idle &= not is_due
             if is_free:
-                job = Job(vcid, old, _size_of(old), search.policy, fate is Fate.MERGE, search.turn)
+                job = Job(vcid, old, _size_of(old), search.policy, turn=search.turn)
+                if fate is Fate.MERGE:
+                    job = _merge_job(vcid, old, search.policy, search.turn)
                 search.turn += 1
                 self._excess -= len(old) - 1
         if search.is_settled:
@@ -372,8 +386,9 @@ class MergePlanner:
         )
 
     async def moves(self) -> list[Job]:
-        """Return a job for each slice in an object that is worth rewriting."""
+        """Return a job for each slice in an object that is worth rewriting, or releasing."""
         fold, settings = self._fold, self._leader.settings
+        self._leader.linked_files.close_passed()
         self._pace.start()
         has_channels = any(map(self.owns, self._listed))
         due, waiting = await self._due_objects() if has_channels else (set(), set())
@@ -386,18 +401,38 @@ class MergePlanner:
         )
         jobs: list[Job] = []
         for vcid in self.channels() if due else ():
-            slices, policy = fold.archives[vcid].slices, fold.policies.of(vcid)
-            for first in range(0, len(slices), STEP_SLICES):
-                some = slices[first : first + STEP_SLICES]
-                jobs += [
-                    Job(vcid, (slice_,), slice_.size_bytes, policy)
-                    for slice_ in some
-                    if slice_.token in due
-                    and not (slice_.token in waiting and may_go_soon(fold, vcid, slice_, settings))
-                    and self._may_move(vcid, slice_, is_joining=is_joining)
-                ]
-                await self._count(len(some))
+            jobs += await self._moves_of(vcid, due, waiting, is_joining=is_joining)
         return jobs
+
+    async def _moves_of(
+        self, vcid: int, due: set[int], waiting: set[int], *, is_joining: bool
+    ) -> list[Job]:
+        fold, settings = self._fold, self._leader.settings
+        slices, policy = fold.archives[vcid].slices, fold.policies.of(vcid)
+        jobs, released = list[Job](), list[tuple[int, Slice]]()
+        for first in range(0, len(slices), STEP_SLICES):
+            some = slices[first : first + STEP_SLICES]
+            for number, slice_ in enumerate(some, first):
+                if slice_.links is None and slice_.token not in due:
+                    continue
+                tokens = due.intersection(token for token, _ in slice_.uses)
+                if not tokens.isdisjoint(waiting) and may_go_soon(fold, vcid, slice_, settings):
+                    tokens -= waiting
+                if not tokens or not self._may_move(vcid, slice_, is_joining=is_joining):
+                    continue
+                if slice_.links is None or linking.keeps_links((slice_,), tokens):
+                    size_bytes, keeps_links = slice_.stored_bytes, slice_.links is not None
+                    jobs.append(Job(vcid, (slice_,), size_bytes, policy, keeps_links=keeps_links))
+                else:
+                    released.append((number, slice_))
+            await self._count(len(some))
+        groups = linking.release_groups(fold, vcid, released, settings)
+        if self._leader.disk.room.is_short:
+            groups = ((slice_,) for _, slice_ in released)
+        return jobs + [
+            Job(vcid, old, _size_of(old), policy, turn=turn, is_release=True)
+            for turn, old in enumerate(groups)
+        ]
 
     async def _due_objects(self) -> tuple[set[int], set[int]]:
         """Return the tokens of the objects that are worth rewriting, and of those that may wait."""
@@ -407,17 +442,39 @@ class MergePlanner:
             del joined[token]
         if self._leader.disk.room.is_short:
             return await self._due_on_short_disk(), set()
-        objects, ticks = list(table.values()), dict[int, int]()
+        objects, ticks, aged = self._closed_objects(), dict[int, int](), list[ArchiveObject]()
         for first in range(0, len(objects), STEP_SLICES):
             some = objects[first : first + STEP_SLICES]
             for obj in some:
-                if obj.dead_tick and is_worth_rewriting(obj, now_us, settings, joined[obj.token]):
+                if linking.is_mostly_live(obj):
+                    if linking.is_aged(obj, now_us, settings):
+                        aged.append(obj)
+                elif obj.dead_tick and is_worth_rewriting(obj, now_us, settings, joined[obj.token]):
                     due.append(obj)
                     ticks[obj.token] = self._due_ticks.get(obj.token) or self._due_tick(obj, now_us)
             await self._count(len(some))
         self._due_ticks = ticks
         since = zip(due, ticks.values(), strict=True)
-        return set(ticks), waiting_objects(self._fold, since, now_us, settings)
+        waiting = waiting_objects(self._fold, since, now_us, settings)
+        return ticks.keys() | self._to_release(aged, now_us), waiting
+
+    def _closed_objects(self) -> list[ArchiveObject]:
+        """Leave out the linked files that only look dead because rounds are still adding to them."""
+        pending, objects = self._leader.archive.pending, self._fold.archive_objects.values()
+        return [obj for obj in objects if not (obj.is_linked and obj.token in pending)]
+
+    def _to_release(self, aged: Sequence[ArchiveObject], now_us: int) -> set[int]:
+        """Return the tokens of the aged files whose turn has come, now or in an earlier pass."""
+        self._releasing.intersection_update(obj.token for obj in aged)
+        others = [obj for obj in aged if obj.token not in self._releasing]
+        rested_us = now_us - self._released_us
+        chosen = linking.aged_files(
+            others, now_us, rested_us, self.since_tick, self._leader.settings
+        )
+        if chosen or not others:
+            self._released_us = now_us
+        self._releasing.update(obj.token for obj in chosen)
+        return self._releasing
 
     def _due_tick(self, stored: ArchiveObject, now_us: int) -> int:
         # An earlier leader may have waited already, and takeovers must not prolong that.
@@ -427,7 +484,7 @@ class MergePlanner:
         now_us, settings = self._leader.sequencer.clock_us, self._leader.settings
         # The rest of an object that has only just begun to die will often expire in a moment.
         before_us = now_us - settings.archive_interval_ms * 1000
-        objects, found = list(self._fold.archive_objects.values()), list[PartlyDead]()
+        objects, found = self._closed_objects(), list[PartlyDead]()
         for first in range(0, len(objects), STEP_SLICES):
             some = objects[first : first + STEP_SLICES]
             found += [
@@ -449,6 +506,7 @@ class MergePlanner:
         # Nothing records why bytes died under an earlier leader, but here joins are the likely cause.
         if (
             is_joining
+            and slice_.links is None
             and not must_go(stored, leader.archive.scrub_tick)
             and stored.dead_tick < leader.archive.leader_tick
             and not leader.disk.room.is_short

@@ -10,6 +10,7 @@ from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt, NotWritten, WoodpeckerError
 from woodpecker.log.rules.disk_space import may_join
 from woodpecker.observability import names
+from woodpecker.streaming.codec.links import LinkJoiner
 from woodpecker.streaming.codec.slices import BlockCopier, joined_slice, stored_blocks
 from woodpecker.streaming.core.archive import pacing, slowing
 from woodpecker.streaming.core.archive.joining import will_be_settled
@@ -195,10 +196,11 @@ class Merger:
         """Write one object, and return the jobs that were recorded."""
         leader, pace, job = self._leader, self._pace(work), jobs[0]
         size_bytes = sum(other.size_bytes for other in jobs)
-        if size_bytes > self._built_bytes and not job.is_merge:
+        if size_bytes > self._built_bytes and not (job.is_merge or job.keeps_links):
+            join = Join(leader, pace, job.vcid, job.old, job.policy, is_release=job.is_release)
             try:
                 async with self._streaming(size_bytes):
-                    await Join(leader, pace, job.vcid, job.old, job.policy).run()
+                    await join.run()
             except Abandoned:
                 return ()
         else:
@@ -206,7 +208,7 @@ class Merger:
             async with self._budget.merging, memory.reserve(Purpose.TIDYING, 2 * size_bytes):
                 jobs = await self._build(jobs, pace)
         for slice_ in (slice_ for job in jobs if job.is_join for slice_ in job.old):
-            self._planner.joined_bytes[slice_.token] += slice_.size_bytes
+            self._planner.joined_bytes.update(dict(slice_.uses))
         if merged := sum(len(job.old) for job in jobs if len(job.old) > 1):
             leader.counts.add(names.Counter.STREAM_ARCHIVE_MERGED, merged)
         return jobs
@@ -220,7 +222,8 @@ class Merger:
 
     async def _build(self, jobs: Sequence[Job], pace: ArchivePace) -> list[Job]:
         store = self._leader.archive
-        found = await store.read_many([slice_ for job in jobs for slice_ in job.old])
+        found = await store.read_many(one for job in jobs if not job.keeps_links for one in job.old)
+        found |= await store.read_stored(one for job in jobs if job.keeps_links for one in job.old)
         pace.start()
         sizes = [sum(map(weight_of, job.old)) for job in jobs]
         with ExitStack() as stack:
@@ -235,7 +238,8 @@ class Merger:
                             job.vcid, slice_.location, f"{store.where(slice_)} is missing"
                         )
                     if not missing:
-                        changes += await self._replacement(job, found, new, pace)
+                        make = self._relinked if job.keeps_links else self._replacement
+                        changes += await make(job, found, new, pace)
             found.clear()
             for new in objects:
                 await store.write(new, pace)
@@ -271,6 +275,24 @@ class Merger:
             rows, parts = copier.finish()
             made, index = joined_slice(job.vcid, job.old, rows, new.token, new.size_bytes)
             new.add_made(job.vcid, made, [index, *parts])
+        await pace.rest()
+        return [Replacement(job.vcid, tuple(slice_.location for slice_ in job.old), (made,))]
+
+    async def _relinked(
+        self,
+        job: Job,
+        found: Mapping[tuple[int, int], memoryview],
+        new: NewObject,
+        pace: ArchivePace,
+    ) -> list[Replacement]:
+        store, joiner = self._leader.archive, LinkJoiner()
+        for slice_ in job.old:
+            try:
+                joiner.add(slice_, found[slice_.location], where=store.where(slice_))
+            except Corrupt as error:
+                store.damaged.add(job.vcid, slice_.location, error)
+                return []
+        made = new.add_made(job.vcid, *joiner.finish(job.vcid, new.token, new.size_bytes))
         await pace.rest()
         return [Replacement(job.vcid, tuple(slice_.location for slice_ in job.old), (made,))]
 

@@ -1,6 +1,7 @@
 """Runs rounds that overlap: one gathers while several upload, and all are recorded in order [C430]."""
 
 import asyncio
+import logging
 import math
 from collections import deque
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from woodpecker.streaming.core.archive import pacing, timing
 from woodpecker.streaming.core.archive.overlap import Unrecorded
 from woodpecker.streaming.core.archive.pacing import Work
 from woodpecker.streaming.core.memory import Purpose
+from woodpecker.streaming.node.archive.linked_files import NotLinked
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.portions import Portions
 from woodpecker.streaming.node.archive.rounds import Goal, Round
@@ -22,6 +24,8 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.memory import WorkReservation
 
 LOOKS_PER_DELAY = 12
+
+_log = logging.getLogger("woodpecker.streaming")
 
 
 class Pipeline:
@@ -72,8 +76,12 @@ class Pipeline:
         Raises: Refused, WoodpeckerError: a round failed, and the later ones were given up.
         """
         fetching = self._leader.context.archive_budget.fetching
-        async with aclosing(LogScan(self._leader, fetching)) as scan:
-            await self._run(scan)
+        while True:
+            try:
+                async with aclosing(LogScan(self._leader, fetching)) as scan:
+                    return await self._run(scan)
+            except NotLinked as error:
+                _log.info("%s: %s", self._leader.name, error)
 
     async def _run(self, scan: LogScan) -> None:
         in_flight, unrecorded = self._in_flight, Unrecorded(self._leader.sequencer.fold)
@@ -126,8 +134,10 @@ class Pipeline:
             await self._gather(round_, scan, reservation)
             reservation.shrink()
             objects = math.ceil(reservation.size_bytes / object_bytes)
-            self._uploads += objects
-            upload.callback(self._end_upload, objects)
+            # A segment takes more rounds than may upload at once, and these wait for its end.
+            if not round_.has_links:
+                self._uploads += objects
+                upload.callback(self._end_upload, objects)
             held = stack.pop_all()
 
         def on_done(_: object) -> None:
@@ -158,9 +168,13 @@ class Pipeline:
         self, round_: Round, objects: int, upload: ExitStack, previous: asyncio.Task[None] | None
     ) -> None:
         leader, now_ms = self._leader, self._leader.runtime.monotonic_ms
-        begun_ms, at_once = now_ms(), self._most_uploads
         with upload:
             try:
+                if round_.has_links:
+                    if previous is not None:
+                        await previous
+                    await round_.link()
+                begun_ms, at_once = now_ms(), self._most_uploads
                 await round_.upload(at_once)
             except Exception:
                 # Later rounds could not be recorded, so none begins while earlier ones finish.

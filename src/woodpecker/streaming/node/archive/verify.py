@@ -3,11 +3,9 @@
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Corrupt, NotFound
-from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block
 from woodpecker.streaming.core.archive.records import Slice
-from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.checked_blocks import (
@@ -17,6 +15,7 @@ from woodpecker.streaming.node.archive.checked_blocks import (
     kept_in,
     read_blocks,
 )
+from woodpecker.streaming.node.archive.resolving import SliceBytes, objects_text
 from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.streaming.node.upkeep.checkpoints import ReplayProgress, fold_rest, load_checkpoint
 
@@ -114,18 +113,12 @@ class ArchiveVerifier:
         self, fold: Fold, slice_: Slice, kept: Kept, counted: int, into: Verified
     ) -> None:
         """Check a slice. It may have been joined with those below the offset ``counted``."""
-        stored = fold.archive_objects[slice_.token]
-        objects, name = self._lineage.objects_of(stored), name_of(stored)
-
-        async def read(at: int, length: int) -> Buffer:
-            return await objects.read(
-                name, start=slice_.at + at, length=length, storage=stored.storage
-            )
-
-        damaged = DamagedOffsets(f"log {self._log.name!r}, archive object {slice_.token:016x}")
+        where = self._where(slice_)
+        read = SliceBytes(slice_, fold.archive_objects, self._lineage.objects_of, where).read
+        damaged = DamagedOffsets(f"log {self._log.name!r}, {objects_text(slice_)}")
         begin: tuple[int, int, int] | None = None
         end, messages, repeated, is_whole = (0, 0, -1), 0, 0, True
-        async for block, data in read_blocks(read, slice_, self._where(slice_)):
+        async for block, data in read_blocks(read, slice_, where):
             try:
                 entries = decode_block(data, block)
             except Corrupt:
@@ -156,7 +149,7 @@ class ArchiveVerifier:
     def _where(self, slice_: Slice) -> str:
         return (
             f"log {self._log.name!r}, slice of offsets {slice_.first_offset} to "
-            f"{slice_.end_offset - 1} in archive object {slice_.token:016x}"
+            f"{slice_.end_offset - 1} in {objects_text(slice_)}"
         )
 
     def _corrupt(self, slice_: Slice, text: str) -> Corrupt:

@@ -449,7 +449,7 @@ class Slices:
         """Return the page that holds a tiny slice if that is likely to save requests."""
         of, _, length = chunk
         stored = self._fold.archive_objects.get(of.token)
-        is_tiny = length == of.size_bytes <= TINY_SLICE_BYTES
+        is_tiny = length == of.size_bytes <= TINY_SLICE_BYTES and of.links is None
         if not is_tiny or stored is None or chunk in self._loads:
             return chunk
         # Pages overlap, so that each holds the whole of every tiny slice that begins in it.

@@ -158,7 +158,8 @@ class Scrubbing:
 
     async def _is_copied(self, seq: int) -> str:
         fold = self._fold
-        if self._archiver.copied_seq >= seq and min(fold.low, archive.needed_from(fold)) >= seq:
+        is_passed = min(self._archiver.copied_seq, fold.low, archive.needed_from(fold)) >= seq
+        if is_passed and not self._leader.linked_files.has_open_below(self._end):
             return ""
         if fold.low < seq or any(isinstance(key, int) for key in fold.open_txns):
             return "has an open transaction: wait for its timeout, or abort it"
