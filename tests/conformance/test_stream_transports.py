@@ -12,6 +12,7 @@ from tests.kit.conformance import work_samples
 from tests.kit.conformance.stream_transport import StreamTransportSuite
 from tests.kit.requests import requests_of
 from tests.kit.servers.certificates import make_certificates
+from tests.tiers import first_in_ci
 
 from woodpecker.base.host.rendezvous import Rendezvous, socket_for
 from woodpecker.base.runtime.runtime import SystemRuntime
@@ -127,6 +128,11 @@ class TestGrpcWithTlsAndToken(StreamTransportSuite):
             tls_key=files.server_key_file,
         )
         return GrpcPlace(access)
+
+    # Every case makes a handshake, and the requests are encoded as they are without TLS.
+    @pytest.mark.parametrize("number", first_in_ci(5, range(len(samples.EXCHANGES))))
+    async def test_every_request_and_reply_arrives_as_it_was(self, endpoint, service, number):
+        await super().test_every_request_and_reply_arrives_as_it_was(endpoint, service, number)
 
 
 class Directly:

@@ -22,11 +22,26 @@ COSTLY = [
     "the epoch alone makes the owner",
     "deletion removes the record",
 ]
+# Each of these worlds takes several seconds, and resembles one that stays in CI.
+VARIANTS = [
+    "clocks 5, 0; 2 terms, 2 batches each",
+    "2 clients, 0 deaths, 1 crashes, 1 leaves",
+    "2 consumers, 3 faults",
+    "three coordinators and one channel",
+    "four changes and a cut",
+    "a+group, transactions (2,), 1 replacements, 1 timeouts, 1 reconnects",
+    "near at home+group, transactions (2,), 1 replacements, skips",
+    "queue: a job crashes, limit 3, without reports",
+    "3/2 W2, 1 taker, 1 disk cut",
+    "3/2 W2, 1 taker, crashes, 1 disk lost",
+    "3/2 W1, 2 takers, LAC known, 1 disk lost",
+    "3/2 W1, 2 takers, live close, recovery by the replica",
+]
 
 
 def with_few_costly(cases):
     """Parameters for worlds or mutants, of which the costly ones are slow."""
-    return in_ci([case for case in cases if case.name not in COSTLY], cases)
+    return in_ci([case for case in cases if case.name not in COSTLY + VARIANTS], cases)
 
 
 def check_large(world):

@@ -5,6 +5,6 @@ from tests.property import backup_histories as histories
 from tests.seeds import seeds
 
 
-@pytest.mark.parametrize("seed", seeds(4, slow=26))
+@pytest.mark.parametrize("seed", seeds(2, slow=28))
 def test_a_history_breaks_no_rule(seed):
     histories.run(seed)

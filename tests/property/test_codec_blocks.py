@@ -11,6 +11,7 @@ import pytest
 import xxhash
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.tiers import size
 from tests.unit.log.formats.forging import resign_block
 
 from woodpecker.errors import Corrupt, InvalidRequest
@@ -180,7 +181,7 @@ class Slow:
 
 @pytest.mark.deep
 @given(drafts(), st.sampled_from(["none", "zstd", "lz4"]))
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=size(100, full=300), deadline=None)
 def test_both_decoders_read_what_was_packed(draft: Draft, compression: str) -> None:
     data = bytes(packed(draft, compression).buffer)
     slow, block = Slow(data), Block.parse(data)
@@ -234,7 +235,7 @@ def test_the_callers_buffer_makes_no_difference(draft: Draft, compression: str) 
 
 @pytest.mark.deep
 @given(drafts(), st.sampled_from(["none", "zstd", "lz4"]), st.data())
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=size(100, full=300), deadline=None)
 def test_a_forged_block_is_read_or_refused(
     draft: Draft, compression: str, data: st.DataObject
 ) -> None:

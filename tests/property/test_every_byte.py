@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from tests.tiers import in_ci
 from tests.unit.log.background_kit import World, create
 
 import woodpecker as wp
@@ -48,7 +49,7 @@ async def misses(log: wp.Log, positions: Iterable[int], flip: Callable[[int], No
 class TestObject:
     """Kind object: every object of a bucket, and the manifest, byte by byte."""
 
-    @pytest.mark.deep
+    @pytest.mark.slow
     async def test_blocks_and_end_marks_of_closed_segments(self):
         await self._flip_all(World(), seal=False)
 
@@ -117,7 +118,7 @@ class TestFile:
     """Kind file: blocks whole, and every so many bytes of what pads them to whole sectors."""
 
     @pytest.mark.deep
-    @pytest.mark.parametrize("state", ["closed", "open"])
+    @pytest.mark.parametrize("state", in_ci(["open"], ["closed", "open"]))
     async def test_blocks_and_padding(self, tmp_path, monkeypatch, state):
         monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
         async with file_log(tmp_path / "store") as log:

@@ -240,7 +240,7 @@ async def live(world: World, node: Node) -> str:
     return how
 
 
-@pytest.mark.parametrize("seed", seeds(4, slow=6))
+@pytest.mark.parametrize("seed", seeds(2, slow=8))
 def test_what_was_answered_holds_after_any_stop(seed):
     async def main() -> None:
         rng = random.Random(seed)
@@ -279,7 +279,7 @@ def used_bytes(data: bytearray) -> int:
     return -(-len(data.rstrip(b"\0")) // UNIT_BYTES) * UNIT_BYTES
 
 
-@pytest.mark.parametrize("seed", seeds(10))
+@pytest.mark.parametrize("seed", seeds(4, slow=6))
 def test_damage_makes_a_node_modest_never_wrong(seed):
     """Nothing acknowledged is denied by a vote that counts, no fence forgotten, no wrong byte shown."""
 

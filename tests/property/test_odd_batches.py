@@ -85,7 +85,7 @@ async def read_in_every_way(service, last):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", seeds(2, slow=4))
+@pytest.mark.parametrize("seed", seeds(1, slow=5))
 @on_virtual_time
 async def test_every_reader_gets_past_whatever_is_accepted(seed):
     chance = random.Random(seed)
@@ -107,7 +107,7 @@ async def test_every_reader_gets_past_whatever_is_accepted(seed):
         await read_in_every_way(service, last)
 
 
-@pytest.mark.parametrize("seed", seeds(10, fast=1))
+@pytest.mark.parametrize("seed", seeds(4, fast=1, slow=6))
 @on_virtual_time
 async def test_a_first_batch_is_accepted_only_if_another_implementation_reads_it(seed):
     chance, accepted = random.Random(seed), 0

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.tiers import first_in_ci
+from tests.tiers import first_in_ci, size
 
 from woodpecker.log.rules.manifest import Options
 from woodpecker.log.rules.placement import (
@@ -130,7 +130,7 @@ def best_price(cluster: list[Candidate], rule: Rule) -> tuple[int, int, bool, in
 
 
 @pytest.mark.deep
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=size(100, full=300), deadline=None)
 @given(cluster=clusters(), rule=rules, seed=st.integers(0, 2**32))
 def test_the_choice_is_as_good_as_the_best_of_all_sets(cluster, rule, seed):
     chosen = choose(cluster, rule, chances(cluster, seed))
@@ -151,7 +151,7 @@ cells = st.tuples(st.sampled_from("abcde"), st.sampled_from("vwxyz"))
 
 
 @pytest.mark.deep
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=size(100, full=300), deadline=None)
 @given(nodes=st.lists(cells, min_size=2, max_size=9), seed=st.integers(0, 2**32))
 def test_both_dimensions_are_kept_wherever_that_can_be_done(nodes, seed):
     cluster = [
@@ -166,7 +166,7 @@ def test_both_dimensions_are_kept_wherever_that_can_be_done(nodes, seed):
 
 
 @pytest.mark.deep
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=size(100, full=300), deadline=None)
 @given(cluster=clusters(), rule=rules, seed=st.integers(0, 2**32))
 def test_the_same_chances_give_the_same_choice(cluster, rule, seed):
     drawn = chances(cluster, seed)
@@ -174,7 +174,7 @@ def test_the_same_chances_give_the_same_choice(cluster, rule, seed):
 
 
 @pytest.mark.deep
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=size(100, full=300), deadline=None)
 @given(cluster=clusters(), rule=rules, seed=st.integers(0, 2**32))
 def test_what_was_just_chosen_is_not_bettered(cluster, rule, seed):
     """Else a writer would roll for ever."""
@@ -186,7 +186,7 @@ def test_what_was_just_chosen_is_not_bettered(cluster, rule, seed):
 
 
 @pytest.mark.deep
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=size(100, full=300), deadline=None)
 @given(
     cluster=clusters(standings=st.just(FINE)),
     strategy=st.sampled_from(STRATEGIES),
@@ -203,7 +203,7 @@ def test_soft_always_finds_a_full_ensemble_where_enough_live(cluster, strategy, 
 
 
 @pytest.mark.deep
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=size(100, full=300), deadline=None)
 @given(cluster=clusters(), rule=rules, seed=st.integers(0, 2**32))
 def test_a_refusal_names_every_node_that_is_out(cluster, rule, seed):
     cluster = [replace(c, why="is silent") if c.standing is NodeFitness.OUT else c for c in cluster]

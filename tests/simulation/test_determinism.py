@@ -51,7 +51,7 @@ def test_seeds_differ() -> None:
 
 @pytest.mark.parametrize(
     ("kind", "seed"),
-    first_in_ci(2, [("stream", 0), ("stream", 2), ("kafka", 2), ("queue", 2), ("accounts", 0)]),
+    first_in_ci(1, [("stream", 0), ("stream", 2), ("kafka", 2), ("queue", 2), ("accounts", 0)]),
 )
 def test_the_same_seed_of_a_service_is_the_same_run(kind: str, seed: int) -> None:
     first: list[str] = []
@@ -61,7 +61,7 @@ def test_the_same_seed_of_a_service_is_the_same_run(kind: str, seed: int) -> Non
     assert first == second
 
 
-@pytest.mark.parametrize("seed", [1, 4])
+@pytest.mark.parametrize("seed", first_in_ci(1, [1, 4]))
 def test_a_trace_tells_who_said_what_to_whom(seed: int) -> None:
     lines: list[str] = []
     run_seed(seed, write=lines.append)

@@ -33,7 +33,7 @@ from woodpecker.tools.repair import service
 MANIFEST = keys.manifest("stream.p0")
 
 
-@pytest.mark.parametrize("seed", seeds(2, slow=2))
+@pytest.mark.parametrize("seed", seeds(1, slow=3))
 def test_the_metadata_of_a_random_moment_loses_nothing(seed):
     run_seed(seed)
 

@@ -41,7 +41,7 @@ MUTANTS = {
 }
 
 
-@pytest.mark.parametrize("seed", seeds(3, slow=20))
+@pytest.mark.parametrize("seed", seeds(1, slow=22))
 def test_a_random_history_survives_the_loss_of_its_metadata(seed):
     run_seed(seed)
 

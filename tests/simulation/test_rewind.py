@@ -43,7 +43,7 @@ MUTANTS = {
         pytest.param(132, id="a lost drop of unsealed segments"),
         pytest.param(2914049811, id="the client of a replaced writer reads"),
         pytest.param(2914049853, id="a lost close of a quorum segment"),
-        *seeds(12),
+        *seeds(5, slow=7),
     ],
 )
 def test_old_metadata_is_refused_and_repaired(seed):

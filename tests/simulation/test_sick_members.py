@@ -86,6 +86,7 @@ def test_mode_quorum_keeps_flowing_through_an_outage_of_the_bucket():
     assert ward.longest_wait_s < 6
 
 
+@pytest.mark.slow
 def test_a_healthy_cluster_makes_no_probe_even_if_a_clock_jumps_or_a_journal_hangs():
     def prepare(course):
         machines, at_ms = course.town.machines, course.town.loop.at_ms
@@ -210,6 +211,7 @@ async def test_a_node_is_not_ready_without_a_coordinator_only_while_one_is_runni
     assert not any(node.health_problem for node in nodes)
 
 
+@pytest.mark.slow
 @in_cluster
 async def test_a_flood_that_fills_a_members_uplink_is_no_sickness(cluster):
     await cluster.start("n0", "n1", "n2")
@@ -218,6 +220,7 @@ async def test_a_flood_that_fills_a_members_uplink_is_no_sickness(cluster):
         assert not await cluster.sick_after(35)
 
 
+@pytest.mark.slow
 @in_cluster
 async def test_of_full_members_only_a_sick_one_is_replaced_and_within_45_seconds(cluster):
     await cluster.start("n0", "n1", "n2")

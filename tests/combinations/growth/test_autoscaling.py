@@ -16,6 +16,7 @@ from woodpecker.log.rules.ids import Kind
 pytestmark = [pytest.mark.deep, pytest.mark.parametrize("seed", seeds(1))]
 
 
+@pytest.mark.slow
 def test_flapping_members_cause_no_split_until_they_stay(seed):
     async def scenario(elastic):
         cluster, chance = elastic.cluster, random.Random(seed)
@@ -32,6 +33,7 @@ def test_flapping_members_cause_no_split_until_they_stay(seed):
     simulate(scenario, members=4, seed=seed)
 
 
+@pytest.mark.slow
 def test_a_sick_member_gets_no_load_and_causes_no_split(seed):
     async def scenario(elastic):
         cluster = elastic.cluster
@@ -97,6 +99,7 @@ def test_only_the_member_without_a_journal_is_forgotten(seed):
     simulate(scenario, members=4, seed=seed)
 
 
+@pytest.mark.slow
 def test_a_cluster_is_slowed_only_while_it_has_shrunk_and_reuses_its_logs(seed):
     async def scenario(elastic):
         cluster = elastic.cluster

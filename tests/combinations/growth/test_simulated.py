@@ -125,7 +125,7 @@ def simulate(scenario):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize(("mode", "step", "victims"), in_ci(CASES[::11], CASES))
+@pytest.mark.parametrize(("mode", "step", "victims"), in_ci(CASES[::22], CASES))
 def test_a_kill_during_a_split_loses_nothing(mode, step, victims, tmp_path):
     simulate(grow(mode, step, victims, tmp_path))
 

@@ -10,6 +10,7 @@ from tests.combinations.stateful.search import draw, run, shrink
 from tests.combinations.stateful.step import parse
 from tests.seeds import seeds
 from tests.spares_kit import PATHS, count_paths
+from tests.tiers import first_in_ci, in_ci
 
 from woodpecker.streaming import Channel
 from woodpecker.streaming.client.read.deliveries import BatchConsumption
@@ -19,7 +20,7 @@ from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.archive.joining import Join
 
 
-@pytest.mark.parametrize("seed", seeds(5, fast=1, slow=10))
+@pytest.mark.parametrize("seed", seeds(2, fast=1, slow=13))
 def test_the_service_agrees_with_the_reference(seed):
     if failure := run(draw(seed)):
         pytest.fail(str(shrink(failure)), pytrace=False)
@@ -81,7 +82,7 @@ def test_a_promotion_can_be_reverted_until_something_is_written():
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("old_client", [False, True])
+@pytest.mark.parametrize("old_client", first_in_ci(1, [False, True]))
 def test_a_partition_keeps_its_state_through_two_splits_and_a_restore(old_client):
     steps = (
         f"Setup(members=2, partitions=2, eager_archive=True, {old_client=}); Send(count=6); Take(); "
@@ -95,7 +96,7 @@ def test_a_partition_keeps_its_state_through_two_splits_and_a_restore(old_client
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("mode", ["quorum", "object"])
+@pytest.mark.parametrize("mode", first_in_ci(1, ["quorum", "object"]))
 def test_a_channel_keeps_its_mode_through_a_split_a_crash_and_a_restore(mode):
     steps = (
         f"Setup(members=2, {mode=}); Send(count=6); Take(); KafkaTransaction(); Split(); "
@@ -125,7 +126,7 @@ def test_a_channel_keeps_its_state_when_it_is_restored_alone(steps):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("split", ["before", "during"])
+@pytest.mark.parametrize("split", in_ci(["during"], ["before", "during"]))
 def test_a_backup_under_load_is_one_moment(split):
     changes = "send see broadcast finish commit alter"
     steps = f"Setup(members=2, logs=2); BusyBackUp({changes=}, slow_ms=40, {split=}); Read()"
@@ -225,7 +226,9 @@ def test_a_state_in_files_is_resumed_and_rebuilt_through_a_growth_and_a_split():
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("step", ["Sicken()", "Sicken(ailment='hangs')", "ScaleIn()"])
+@pytest.mark.parametrize(
+    "step", in_ci(["Sicken()", "ScaleIn()"], ["Sicken()", "Sicken(ailment='hangs')", "ScaleIn()"])
+)
 def test_logs_that_move_by_themselves_survive_changes(step):
     steps = (
         "Setup(members=2, logs=2, eager_archive=True); Send(count=6); Take(); Poll(); "
@@ -331,7 +334,7 @@ def test_a_channel_keeps_its_state_while_a_short_disk_hurries_its_freeing(monkey
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("credit_bytes", [0, 8_000])
+@pytest.mark.parametrize("credit_bytes", first_in_ci(1, [0, 8_000]))
 def test_merged_calls_keep_their_places_through_changes(credit_bytes):
     steps = (
         f"Setup(members=2, eager_archive=True, {credit_bytes=}); Flood(during='crash'); "

@@ -37,7 +37,14 @@ FILES = {
 
 @pytest.mark.deep
 @pytest.mark.parametrize("data", FILES.values(), ids=FILES)
-@pytest.mark.parametrize("form", [("lines",), ("raw",), ("raw", "--entry-bytes", "100000")])
+@pytest.mark.parametrize(
+    "form",
+    [
+        ("lines",),
+        ("raw",),
+        pytest.param(("raw", "--entry-bytes", "100000"), marks=pytest.mark.slow),
+    ],
+)
 def test_append_then_read_gives_the_same_bytes(
     cli: Cli, tmp_path: Path, data: bytes, form: tuple[str, ...]
 ) -> None:

@@ -5,6 +5,7 @@ import gc
 import tracemalloc
 
 import pytest
+from tests.tiers import in_ci
 from tests.unit.kafka.service_kit import a_service, batch
 
 from woodpecker.kafka.wire import groups_api
@@ -26,7 +27,7 @@ async def send(client, value, count=COUNT):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("topics", [["t"], ["t", "other"]])
+@pytest.mark.parametrize("topics", in_ci([["t", "other"]], [["t"], ["t", "other"]]))
 @on_virtual_time
 async def test_expired_messages_leave_the_cache(topics):
     async with a_service() as service:

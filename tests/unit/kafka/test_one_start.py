@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from unittest.mock import AsyncMock, patch
 
 import pytest
+from tests.tiers import first_in_ci
 from tests.unit.kafka.isolation_kit import payloads, transactions_in
 from tests.unit.kafka.service_kit import a_store, batch, service_on
 from tests.unit.kafka.test_back_pressure import fill_the_disks, stall_the_bucket
@@ -124,7 +125,7 @@ def numbered(first, end=10):
 
 
 @pytest.mark.parametrize("wait_s", [0, ARCHIVED_S])
-@pytest.mark.parametrize("is_old_record", [False, True])
+@pytest.mark.parametrize("is_old_record", first_in_ci(1, [False, True]))
 @on_virtual_time
 async def test_a_trim_inside_a_batch_keeps_the_rest_for_all(wait_s, is_old_record):
     async with a_topic() as topic:
@@ -163,7 +164,7 @@ async def test_nobody_gets_records_that_were_deleted_inside_a_batch(kind, wait_s
         assert (trim.messages, trim.position) == (0, before[5].position)
 
 
-@pytest.mark.parametrize("kind", ["Kafka", "native", "native transaction"])
+@pytest.mark.parametrize("kind", first_in_ci(1, ["Kafka", "native", "native transaction"]))
 @on_virtual_time
 async def test_all_readers_agree_after_deleted_records_were_purged(monkeypatch, kind):
     monkeypatch.setattr(purging, "patience_ms", lambda *_, **__: 0)
@@ -260,7 +261,7 @@ REMOVALS = {
 }
 
 
-@pytest.mark.parametrize("kind", ["native", "Kafka transaction"])
+@pytest.mark.parametrize("kind", first_in_ci(1, ["native", "Kafka transaction"]))
 @pytest.mark.parametrize("removal", REMOVALS)
 @on_virtual_time
 async def test_a_reader_that_has_missed_nothing_continues(removal, kind):

@@ -42,7 +42,7 @@ async def nothing_is_left(cluster):
     )
 
 
-@pytest.mark.parametrize("seed", seeds(13, fast=1))
+@pytest.mark.parametrize("seed", seeds(6, fast=1, slow=7))
 @on_virtual_time
 async def test_transactions_survive_the_death_of_any_member_at_any_step(seed):
     """The seeds kill each member at 16 moments, which are spread over a commit and an abort."""

@@ -9,6 +9,7 @@ from unittest.mock import patch
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
+from tests.tiers import first_in_ci
 
 import woodpecker as wp
 from woodpecker.kafka.backend.groups import LedGroupLog
@@ -234,7 +235,7 @@ async def test_subscriptions_lag_by_what_they_have_not_acknowledged(wait_s):
 
 
 @pytest.mark.parametrize("limit", [{"retention_age_s": 1}, {"retention_bytes": 1}])
-@pytest.mark.parametrize("wait_s", [40, 200])
+@pytest.mark.parametrize("wait_s", first_in_ci(1, [40, 200]))
 @on_virtual_time
 async def test_whoever_holds_back_retention_is_named_with_a_command(limit, wait_s, monkeypatch):
     monkeypatch.setattr(attention, "MUCH_HELD_BYTES", 1)

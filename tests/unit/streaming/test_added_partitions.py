@@ -314,7 +314,7 @@ async def test_the_service_completes_what_an_earlier_client_creates_with_an_old_
         assert (await grown.lag("s")).messages == len(ALL)
 
 
-@pytest.mark.parametrize("seed", seeds(8, fast=1))
+@pytest.mark.parametrize("seed", seeds(3, fast=1, slow=5))
 @on_virtual_time
 async def test_a_growth_races_with_creations_deletions_and_a_restart(seed):
     async with a_town(seed) as (town, client):

@@ -4,6 +4,7 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from tests.tiers import first_in_ci
 
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import cost_per_month, send_steadily, three_members
@@ -55,7 +56,9 @@ def test_without_a_limit_each_member_writes_one_log_and_the_bill_says_what_that_
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize(("partitions", "pchannels"), [(6, None), (1, None), (8, 8)])
+@pytest.mark.parametrize(
+    ("partitions", "pchannels"), first_in_ci(1, [(6, None), (1, None), (8, 8)])
+)
 def test_the_limit_is_for_the_whole_service_however_many_logs_are_busy(partitions, pchannels):
     cost, bill, slowest_s = loaded(
         partitions=partitions, pchannels=pchannels, max_cost_per_month=150

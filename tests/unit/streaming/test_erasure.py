@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 from tests.kit.sim.stores import run_on_stores
+from tests.tiers import first_in_ci, in_ci
 from tests.unit.streaming.erasure_kit import Chats, contents_of, holding
 from tests.unit.streaming.split_kit import run_cluster
 
@@ -98,7 +99,7 @@ def test_one_of_many_idle_channels_is_erased(mode):
     on_stores(mode, scenario)
 
 
-@pytest.mark.parametrize("mode", Kind)
+@pytest.mark.parametrize("mode", in_ci([Kind.FILE], Kind))
 def test_the_only_channel_of_a_log_is_erased(mode):
     async def scenario(scene, _):
         await scene.fill("only")
@@ -107,7 +108,7 @@ def test_the_only_channel_of_a_log_is_erased(mode):
     on_stores(mode, scenario)
 
 
-@pytest.mark.parametrize("mode", Kind)
+@pytest.mark.parametrize("mode", in_ci([Kind.OBJECT], Kind))
 def test_partitions_are_erased_beside_a_busy_and_a_compacted_channel(mode):
     async def scenario(scene, _):
         await scene.create("busy")
@@ -289,7 +290,7 @@ def test_an_open_transaction_of_a_neighbour_delays_an_erasure_and_stays_whole():
     on_stores(Kind.OBJECT, scenario)
 
 
-@pytest.mark.parametrize("after_ms", [0, 1, 2, 4])
+@pytest.mark.parametrize("after_ms", first_in_ci(2, [0, 1, 2, 4]))
 def test_a_journal_that_loses_power_while_it_replaces_its_files_keeps_nothing(after_ms):
     async def scenario(scene, stores):
         await scene.fill(*NAMES[:4])
@@ -304,7 +305,7 @@ def test_a_journal_that_loses_power_while_it_replaces_its_files_keeps_nothing(af
     on_stores(Kind.QUORUM, scenario)
 
 
-@pytest.mark.parametrize("after_s", [0.01, 1.5, 4, 7, 11])
+@pytest.mark.parametrize("after_s", in_ci([0.01, 4], [0.01, 1.5, 4, 7, 11]))
 def test_an_erasure_goes_on_after_its_leader_and_coordinator_are_killed(after_s):
     async def scenario(cluster):
         scene = scene_of(cluster)
@@ -342,7 +343,7 @@ async def split(cluster, pchannel, *names):
     await cluster.split(pchannel, n0=[vcid for vcid, one in channels.items() if one.name in names])
 
 
-@pytest.mark.parametrize("name", ["chat0", "chat4", "chat8"])
+@pytest.mark.parametrize("name", first_in_ci(1, ["chat0", "chat4", "chat8"]))
 def test_a_channel_is_erased_from_the_objects_and_segments_that_splits_share(name):
     async def scenario(cluster):
         scene = scene_of(cluster)
@@ -356,7 +357,7 @@ def test_a_channel_is_erased_from_the_objects_and_segments_that_splits_share(nam
     run_members(scenario, members=1)
 
 
-@pytest.mark.parametrize("after_s", [0.1, 3, 7])
+@pytest.mark.parametrize("after_s", first_in_ci(1, [0.1, 3, 7]))
 def test_a_split_in_the_middle_hides_nothing(after_s):
     async def scenario(cluster):
         scene = scene_of(cluster)

@@ -43,7 +43,7 @@ async def disturb(cluster, rng):
             await cluster.settle()
 
 
-@pytest.mark.parametrize("seed", seeds(3, slow=30))
+@pytest.mark.parametrize("seed", seeds(1, slow=32))
 def test_no_acknowledged_message_is_lost_with_an_earlier_deletion(seed):
     async def scenario(cluster):
         race = Race(cluster.client, seed)

@@ -63,7 +63,7 @@ def test_a_retry_of_a_stored_write_is_acknowledged_after_the_finish():
     run_cluster(scenario)
 
 
-@pytest.mark.parametrize("seed", seeds(4, fast=1, slow=40))
+@pytest.mark.parametrize("seed", seeds(1, fast=1, slow=43))
 def test_readers_get_exactly_what_was_acknowledged_before_a_finish(seed):
     async def scenario(cluster):
         channel, *_ = await old_handles(cluster)

@@ -155,7 +155,7 @@ async def _write(producer, keys, is_over, rng):
     return {key.decode(): [*range(value)] for key in keys}
 
 
-@pytest.mark.parametrize("seed", seeds(4))
+@pytest.mark.parametrize("seed", seeds(2, slow=2))
 def test_all_readers_find_each_keys_order_through_growths_and_kills(seed):
     rng = random.Random(seed)
 

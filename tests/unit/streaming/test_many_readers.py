@@ -5,6 +5,7 @@ from collections import Counter
 from contextlib import AsyncExitStack
 
 import pytest
+from tests.tiers import first_in_ci, in_ci
 from tests.unit.streaming.split_kit import run_cluster
 
 from woodpecker.streaming.client.read import joins, windows
@@ -73,7 +74,7 @@ async def write_large(channel, *, is_transaction=False):
     return ROWS * channel.partitions
 
 
-@pytest.mark.parametrize("has_grown", [False, True])
+@pytest.mark.parametrize("has_grown", first_in_ci(1, [False, True]))
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_reader_of_many_partitions_holds_its_credit_and_a_few_batches(meter, kind, has_grown):
     async def scenario(cluster):
@@ -105,7 +106,7 @@ def test_partitions_that_wait_at_a_barrier_leave_the_others_room_to_reach_it(met
     run_cluster(scenario, members=1, credit_bytes=CREDIT)
 
 
-@pytest.mark.parametrize("has_grown", [False, True])
+@pytest.mark.parametrize("has_grown", in_ci([True], [False, True]))
 @pytest.mark.parametrize("kind", KINDS)
 def test_partitions_that_wait_leave_the_members_memory_to_the_others(
     meter, monkeypatch, kind, has_grown

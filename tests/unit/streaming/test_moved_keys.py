@@ -4,6 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
+from tests.tiers import first_in_ci
 from tests.unit.streaming.replicas.kit import Rows, database
 from tests.unit.streaming.replicas.test_key_order import KEYS, moving, put
 from tests.unit.streaming.replicas.test_starting import now
@@ -56,7 +57,9 @@ async def grown(**settings):
         yield db
 
 
-@pytest.mark.parametrize("counts", [(1, 4), (2, 3, 5)], ids=str)
+@pytest.mark.parametrize(
+    "counts", [(1, 4), pytest.param((2, 3, 5), marks=pytest.mark.slow)], ids=str
+)
 @on_virtual_time
 async def test_deleted_keys_vanish_and_the_others_keep_their_newest_value_in_each_partition(counts):
     async with database() as db:
@@ -202,7 +205,7 @@ async def test_a_past_whose_values_another_partition_has_deleted_is_refused():
                 await handle.replica(len, until=moment, accept_growth=True)
 
 
-@pytest.mark.parametrize("why", ["it has never grown", "the level is too low"])
+@pytest.mark.parametrize("why", first_in_ci(1, ["it has never grown", "the level is too low"]))
 @on_virtual_time
 async def test_nobody_is_asked(monkeypatch, why):
     monkeypatch.setattr(key_lists, "report_erasure", None)
@@ -216,7 +219,7 @@ async def test_nobody_is_asked(monkeypatch, why):
         assert len(await left(users)) == len(KEYS)
 
 
-@pytest.mark.parametrize("step", ["_pull", "_rewrite", "_pursue"])
+@pytest.mark.parametrize("step", first_in_ci(1, ["_pull", "_rewrite", "_pursue"]))
 def test_no_key_is_revived_when_logs_are_split_and_a_leader_dies_after_a_step(monkeypatch, step):
     monkeypatch.setattr(key_lists, "PAGE_BYTES", 20)
     original, victims = getattr(erasing.Eraser, step), []

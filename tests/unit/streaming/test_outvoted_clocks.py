@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from tests.tiers import first_in_ci, in_ci
 from tests.unit.streaming.split_kit import run_cluster
 
 from woodpecker.base.runtime.runtime import SystemRuntime
@@ -59,7 +60,7 @@ async def write(cluster, name):
         await producer.send(b"x")
 
 
-@pytest.mark.parametrize("is_signed", [False, True])
+@pytest.mark.parametrize("is_signed", in_ci([True], [False, True]))
 @pytest.mark.parametrize("when", ["at birth", "as coordinator", "as member"])
 def test_a_member_with_a_wrong_clock_steps_aside_until_it_is_right(when, is_signed, monkeypatch):
     async def scenario(cluster):
@@ -91,7 +92,7 @@ def test_a_member_with_a_wrong_clock_steps_aside_until_it_is_right(when, is_sign
     run_cluster(scenario, clock_error_us=-3 * HOUR_US * (when == "at birth"))
 
 
-@pytest.mark.parametrize("is_signed", [False, True])
+@pytest.mark.parametrize("is_signed", first_in_ci(1, [False, True]))
 @pytest.mark.parametrize("hours", [(), (3,), (3, 6)])
 def test_without_a_majority_the_coordinator_keeps_working(hours, is_signed, monkeypatch):
     async def scenario(cluster):

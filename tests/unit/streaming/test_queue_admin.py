@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 from prometheus_client import CollectorRegistry
+from tests.tiers import first_in_ci
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.streaming.test_colon_names import service as service_with_ann
 from tests.unit.streaming.test_dead_letters import reject, send, two_members, when
@@ -247,7 +248,7 @@ async def test_a_queue_holds_unfinished_messages_until_it_is_deleted(has_archive
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("has_archive", [True, False])
+@pytest.mark.parametrize("has_archive", first_in_ci(1, [True, False]))
 @on_virtual_time
 async def test_the_queue_of_a_share_group_holds_nothing(has_archive):
     async with two_members(**QUICK) as service:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from statistics import median
 
 import pytest
+from tests.tiers import first_in_ci
 
 from woodpecker.app.streaming import access_of
 from woodpecker.base.host.memory import WINDOWS
@@ -129,7 +130,7 @@ async def until(is_met):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("submits", [False, True])
+@pytest.mark.parametrize("submits", first_in_ci(1, [False, True]))
 @on_virtual_time
 async def test_credit_queue_and_batches_grow_with_the_window_and_return(submits):
     async with a_service() as service:
@@ -194,7 +195,7 @@ async def test_a_small_member_grants_only_what_its_budget_has_and_takes_it_back(
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("has_journal", [False, True])
+@pytest.mark.parametrize("has_journal", first_in_ci(1, [False, True]))
 @on_virtual_time
 async def test_one_producer_does_not_overfill_a_small_queue(has_journal):
     settings = streaming_within(ONE_LOG, 512 * MIB, 4, has_journal=has_journal)

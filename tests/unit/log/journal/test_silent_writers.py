@@ -291,7 +291,7 @@ async def test_the_segment_of_a_writer_that_announces_nothing_stays_open(
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("down", [(), ("n3",)])
+@pytest.mark.parametrize("down", [(), pytest.param(("n3",), marks=pytest.mark.slow)])
 @on_virtual_time
 async def test_an_idle_log_soon_costs_no_requests(heard, down) -> None:
     async with a_fleet(*NODES) as fleet:

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 
 import pytest
+from tests.tiers import first_in_ci
 from tests.unit.streaming.client.test_shared import a_town, fill, now, worker
 from tests.unit.streaming.client.test_storms import NAMES, SETTINGS
 
@@ -55,7 +56,9 @@ class Program:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize(("limit", "partitions", "crash_s"), [(0, 1, None), (5, 1, 0), (1, 4, 20)])
+@pytest.mark.parametrize(
+    ("limit", "partitions", "crash_s"), first_in_ci(2, [(0, 1, None), (5, 1, 0), (1, 4, 20)])
+)
 @on_virtual_time
 async def test_long_jobs_survive_deploys_and_kills_and_a_crashing_one_is_found(
     limit, partitions, crash_s

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from tests.tiers import in_ci
 from tests.unit.streaming.coordinator.kit import World
 
 from woodpecker.streaming.codec.records import COUNTERS, VCHANNELS
@@ -214,7 +215,7 @@ def test_one_seed_one_run() -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", [0, 1, 2, 3, 2059])
+@pytest.mark.parametrize("seed", in_ci([0, 2059], [0, 1, 2, 3, 2059]))
 def test_chaos(seed: int) -> None:
     run(_chaos(seed))
 

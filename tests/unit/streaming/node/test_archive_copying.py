@@ -111,7 +111,7 @@ async def write_batch(leader, vcid, values):
     await leader.written(leader.sequencer.write_entry(body, vcid=vcid, payload=data))
 
 
-@pytest.mark.parametrize("seed", seeds(3, fast=1))
+@pytest.mark.parametrize("seed", seeds(1, fast=1, slow=2))
 @pytest.mark.parametrize(
     "small",
     [

@@ -11,6 +11,7 @@ from dataclasses import replace
 from statistics import median
 
 import pytest
+from tests.tiers import first_in_ci
 
 from woodpecker.bench.distant import kafka
 from woodpecker.bench.distant.distance import Distance
@@ -88,11 +89,14 @@ async def test_a_sudden_flood_is_copied_from_memory(monkeypatch):
 
 @pytest.mark.parametrize(
     ("module", "name", "value"),
-    [
-        (pacing, "MOST_UPLOADS", pacing.USUAL_UPLOADS),
-        (pacing, "first_uploads", lambda **_: 1),
-        (timing, "LOOKS_PER_OBJECT", 0.01),
-    ],
+    first_in_ci(
+        1,
+        [
+            (pacing, "MOST_UPLOADS", pacing.USUAL_UPLOADS),
+            (pacing, "first_uploads", lambda **_: 1),
+            (timing, "LOOKS_PER_OBJECT", 0.01),
+        ],
+    ),
     ids=["with eight uploads", "with a slow start", "looking by the clock"],
 )
 @on_virtual_time

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from msgspec import structs
+from tests.tiers import first_in_ci
 from tests.unit.streaming.node.kit import (
     VCID,
     Consuming,
@@ -142,7 +143,7 @@ async def every_view(cluster, member, partition, stop):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("block_bytes", [1, 150])
+@pytest.mark.parametrize("block_bytes", first_in_ci(1, [1, 150]))
 @on_virtual_time
 async def test_every_start_and_end_gives_the_same_before_and_after_archiving(block_bytes):
     settings = {"archive_block_bytes": block_bytes, "archive_min_age_ms": 50_000}
@@ -290,7 +291,7 @@ async def is_out_of_range(partition, offset):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("slice_bytes", [1, 1 << 20])
+@pytest.mark.parametrize("slice_bytes", first_in_ci(1, [1, 1 << 20]))
 @pytest.mark.parametrize("how", ["trim", "delete records", "age"])
 @on_virtual_time
 async def test_the_start_of_a_channel_lies_within_its_slices(how, slice_bytes):

@@ -7,6 +7,7 @@ from typing import Any, cast
 
 import pytest
 from tests.kit.faulty import Fault
+from tests.tiers import first_in_ci
 from tests.unit.streaming.node.kit import (
     EARLIEST,
     Cluster,
@@ -174,9 +175,11 @@ async def writes_unclear(cluster: Cluster, member: Member) -> None:
         ),
     ],
 )
-@pytest.mark.parametrize("delay_ms", [0, pytest.param(3, marks=pytest.mark.slow)])
-def test_at_any_step(act: Any, delay_ms: int) -> None:
-    for turns in range(1, MOST, EVERY):
+@pytest.mark.parametrize(
+    ("delay_ms", "every"), first_in_ci(1, [(0, 3 * EVERY), (0, EVERY), (3, EVERY)])
+)
+def test_at_any_step(act: Any, delay_ms: int, every: int) -> None:
+    for turns in range(1, MOST, every):
         if run(_one(act, delay_ms, turns)):
             return
     raise AssertionError(f"the work takes more than {MOST} turns")

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 from tests.kit.sim.stores import run_on_stores
+from tests.tiers import first_in_ci
 from tests.unit.streaming.node.kit import produce
 from tests.unit.streaming.node.test_archive_joining import (
     SMALL,
@@ -120,7 +121,7 @@ async def test_a_half_dead_object_waits_briefly_unless_its_space_is_needed(hurry
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("mode", Kind)
+@pytest.mark.parametrize("mode", first_in_ci(1, Kind))
 def test_trimmed_messages_go_within_15_minutes_although_their_object_waits(mode, monkeypatch):
     monkeypatch.setattr(standalone, "SETTINGS", replace(standalone.SETTINGS, pchannels=1))
     secret = b"a trimmed message"

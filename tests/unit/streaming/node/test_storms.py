@@ -74,7 +74,7 @@ async def check_tables(cluster: Cluster, member: Member) -> None:
         assert member.leader.sequencer.fold == whole
 
 
-@pytest.mark.parametrize("seed", seeds(3, fast=1))
+@pytest.mark.parametrize("seed", seeds(1, fast=1, slow=2))
 @on_virtual_time
 async def test_wandering_owners_lose_and_repeat_nothing(seed: int) -> None:
     rng = random.Random(seed)
@@ -177,7 +177,7 @@ async def subscriber(
             stream.cut()
 
 
-@pytest.mark.parametrize("seed", seeds(2, fast=1))
+@pytest.mark.parametrize("seed", seeds(1, fast=1, slow=1))
 def test_trims_take_nothing_that_a_subscription_still_needs(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

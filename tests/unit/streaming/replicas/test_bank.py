@@ -169,7 +169,7 @@ class Day:
 
 
 @pytest.mark.parametrize("mode", ["object", "quorum"])
-@pytest.mark.parametrize("seed", seeds(2, slow=10))
+@pytest.mark.parametrize("seed", seeds(1, slow=11))
 def test_every_query_finds_the_whole_sum(seed, mode):
     async def scenario(cluster):
         day, client, town = Day(cluster, seed), cluster.client, cluster.town

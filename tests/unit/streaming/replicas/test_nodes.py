@@ -4,7 +4,7 @@ import asyncio
 from contextlib import AsyncExitStack
 
 import pytest
-from tests.tiers import first_in_ci
+from tests.tiers import first_in_ci, in_ci
 from tests.unit.streaming.replicas.kit import (
     Pausing,
     Rows,
@@ -55,7 +55,9 @@ async def test_one_of_four_nodes_saves_each_snapshot(how):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("restarts", ["never", "from its snapshot", "from its bookmark"])
+@pytest.mark.parametrize(
+    "restarts", in_ci(["from its bookmark"], ["never", "from its snapshot", "from its bookmark"])
+)
 @on_virtual_time
 async def test_a_changed_state_is_saved_every_so_often_however_often_it_restarts(restarts):
     async def run(seconds):
@@ -161,7 +163,7 @@ async def test_an_upload_that_has_lost_its_lease_fails_and_can_be_repeated(monke
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("slow", ["load", "blocking load", "apply"])
+@pytest.mark.parametrize("slow", first_in_ci(1, ["load", "blocking load", "apply"]))
 @on_virtual_time
 async def test_no_trim_passes_a_node_before_it_follows(slow):
     async def overtake(names):

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
+from tests.tiers import first_in_ci
 from tests.unit.kafka.service_kit import a_store, service_on
 from tests.unit.tools.backup.place_kit import ignore
 from tests.unit.tools.copies.test_table import another, backed_up
@@ -44,7 +45,7 @@ async def elsewhere(store, earlier=0):
         yield native, restore
 
 
-@pytest.mark.parametrize("earlier", [0, 5])
+@pytest.mark.parametrize("earlier", first_in_ci(1, [0, 5]))
 @on_virtual_time
 async def test_a_repeated_barrier_is_applied_once(earlier):
     async with a_store() as store:

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 from msgspec import structs
+from tests.tiers import first_in_ci
 from tests.unit.kafka.service_kit import batch, service_on
 from tests.unit.kafka.test_fetch import fetch
 from tests.unit.tools.backup.kit import restored
@@ -228,7 +229,7 @@ async def test_a_long_log_gets_larger_chunks(monkeypatch):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("read_only", [False, True])
+@pytest.mark.parametrize("read_only", first_in_ci(1, [False, True]))
 @on_virtual_time
 async def test_a_backup_is_whole_although_its_objects_are_joined_away(read_only, monkeypatch):
     async def join():

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 from tests.kit.faulty import Faults
+from tests.tiers import first_in_ci
 from tests.unit.kafka import share_kit
 from tests.unit.kafka.service_kit import batch, service_on
 from tests.unit.kafka.share_kit import EARLIEST, Sharer, configure, said
@@ -89,7 +90,7 @@ async def fill(service, channel, first):
     await service.connect().produce(channel.name, batch(b"%d" % (first + 9), b"%d" % (first + 10)))
 
 
-@pytest.mark.parametrize("kind", ["place", "directory"])
+@pytest.mark.parametrize("kind", first_in_ci(1, ["place", "directory"]))
 @pytest.mark.deep
 @on_virtual_time
 async def test_a_channel_comes_back_with_every_message_as_it_was(kind, tmp_path):
@@ -278,7 +279,7 @@ async def test_a_quota_and_a_low_feature_level_refuse_a_channel():
         assert await service.native.list_channels() == ["orders"]
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 @on_virtual_time
 async def test_a_restore_that_is_killed_at_any_request_leaves_all_or_nothing_and_can_be_repeated(
     monkeypatch,
@@ -397,7 +398,7 @@ async def test_one_channel_in_a_hundred_costs_little_and_damage_to_the_others_do
         assert await client.list_channels() == ["copy", "large", "small"]
 
 
-@pytest.mark.parametrize(("keeps_expired", "kept"), [(None, True), (False, False)])
+@pytest.mark.parametrize(("keeps_expired", "kept"), first_in_ci(1, [(None, True), (False, False)]))
 @pytest.mark.deep
 @on_virtual_time
 async def test_retention_does_not_empty_an_old_backup(keeps_expired, kept, caplog):

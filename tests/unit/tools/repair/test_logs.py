@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from tests.kit.sim import limits
+from tests.tiers import in_ci
 from tests.unit.tools.repair.kit import a_store
 
 import woodpecker as wp
@@ -72,7 +73,7 @@ async def check_returns(store, moment, **options):
     assert len((await store.read())["a"]) == 35 * 300
 
 
-@pytest.mark.parametrize("sealing", ["rewrite", "auto"])
+@pytest.mark.parametrize("sealing", in_ci(["auto"], ["rewrite", "auto"]))
 @pytest.mark.parametrize("moment", range(9))
 @on_virtual_time
 async def test_the_manifest_returns_from_any_moment(moment, sealing):
