@@ -16,6 +16,7 @@ from tests.compatibility.golden import (
     hold_samples,
     idleness_samples,
     journal_sample,
+    link_samples,
     mirror_samples,
     moved_group_samples,
     owner_samples,
@@ -539,6 +540,17 @@ BINARY = [
         file="stream-delay-checkpoint.v9",
         make=lambda: encode_checkpoint(delay_samples.folded()),
         value=delay_samples.folded(),
+    ),
+    Golden(file="stream-link-slice.v1", make=link_samples.encode_slice, value=link_samples.ENTRIES),
+    Golden(
+        file="stream-link-columns.v1",
+        make=lambda: stream_samples.encode_columns([link_samples.COLUMN]),
+        value=[link_samples.COLUMN],
+    ),
+    Golden(
+        file="stream-link-checkpoint.v9",
+        make=lambda: encode_checkpoint(link_samples.folded()),
+        value=link_samples.folded(),
     ),
     Golden(
         file="stream-redrive-columns.v1",

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.compatibility.golden import link_samples
 from tests.compatibility.golden.archive_samples import decode_checkpoints, decode_slice
 from tests.compatibility.golden.broadcast_samples import origin_of_batch
 from tests.compatibility.golden.journal_sample import read_journal
@@ -153,6 +154,9 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-finish-checkpoint.v9": decode_checkpoint,
     "stream-guard-columns.v1": decode_columns,
     "stream-guard-checkpoint.v9": decode_checkpoint,
+    "stream-link-slice.v1": link_samples.decode_slice,
+    "stream-link-columns.v1": decode_columns,
+    "stream-link-checkpoint.v9": decode_checkpoint,
     "stream-redrive-columns.v1": decode_columns,
     "stream-delay-checkpoint.v9": decode_checkpoint,
     "stream-redrive-checkpoint.v9": decode_checkpoint,

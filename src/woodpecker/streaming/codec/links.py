@@ -4,9 +4,10 @@ Such a slice has the same index, blocks and digests as any other, but its object
 a *skeleton*. The skeleton is the slice with a stub in place of each *hole*, which reaches from the
 first byte of a batch's payloads to their last. A stub is the length of each payload, in four bytes.
 
-The map is four bytes of magic, four for the format, a ``Hole`` of six numbers for each hole, and an
-XXH3-64 digest of all that, seeded with the digest of the slice. Numbers are little-endian, and have
-eight bytes. Nothing else needs a digest, because a block that is put together wrongly fails its own.
+The map is four bytes of magic, four for the format, a ``Hole`` of six numbers for each hole, the
+XXH3-64 digest of the skeleton, and that of the map so far, seeded with the digest of the slice.
+Numbers are little-endian, and have eight bytes. Readers check the map and then each block that they
+have put together. The skeleton's digest is for those who copy it without the payloads.
 """
 
 import struct
@@ -19,7 +20,7 @@ from operator import add
 from typing import NamedTuple
 
 from msgspec import structs
-from xxhash import xxh3_64_intdigest
+from xxhash import xxh3_64, xxh3_64_intdigest
 
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.log.formats.columns import numbers
@@ -29,8 +30,10 @@ from woodpecker.streaming.codec.slices import (
     LargeRun,
     SliceWriter,
     bytes_header,
+    check_block,
     decode_index,
     joined_slice,
+    stored_blocks,
 )
 from woodpecker.streaming.core.archive.records import Links, Slice
 
@@ -65,11 +68,18 @@ class Hole(NamedTuple):
 
 
 def _map_bytes(holes: int) -> int:
-    return len(_HEAD) + _ROW.size * holes + _DIGEST_BYTES
+    return len(_HEAD) + _ROW.size * holes + 2 * _DIGEST_BYTES
 
 
-def _encode_map(holes: Iterable[Hole], of: Slice) -> bytes:
-    data = _HEAD + b"".join(starmap(_ROW.pack, holes))
+def _digest_of(skeleton: Iterable[Buffer]) -> bytes:
+    digest = xxh3_64()
+    for part in skeleton:
+        digest.update(part)
+    return digest.intdigest().to_bytes(_DIGEST_BYTES, "little")
+
+
+def _encode_map(holes: Iterable[Hole], of: Slice, skeleton_digest: bytes) -> bytes:
+    data = b"".join([_HEAD, *starmap(_ROW.pack, holes), skeleton_digest])
     return data + xxh3_64_intdigest(data, of.digest).to_bytes(_DIGEST_BYTES, "little")
 
 
@@ -89,16 +99,19 @@ class OpenMap:
         runs: the token of the file, and the payloads, for each hole.
     """
 
-    def __init__(self, of: Slice, holes: Sequence[Hole], runs: Sequence[LargeRun]) -> None:
+    def __init__(
+        self, of: Slice, holes: Sequence[Hole], runs: Sequence[LargeRun], digest: bytes
+    ) -> None:
         self.data = bytearray(_map_bytes(len(holes)))
         self.runs = [(hole.token, run) for hole, run in zip(holes, runs, strict=True)]
         self._of = of
         self._holes = holes
+        self._digest = digest
 
     def close(self, starts: Sequence[int]) -> None:
         """Write the map, given where each run begins in its file."""
         holes = (Hole(*hole[:-1], start) for hole, start in zip(self._holes, starts, strict=True))
-        self.data[:] = _encode_map(holes, self._of)
+        self.data[:] = _encode_map(holes, self._of, self._digest)
 
 
 def finish_linked(
@@ -127,15 +140,12 @@ def finish_linked(
         return made, parts, None
     skeleton += parts[done:]
     made = _with_links(made, len(holes), skeleton, files)
-    open_map = OpenMap(made, holes, runs)
+    open_map = OpenMap(made, holes, runs, _digest_of(skeleton))
     return made, [open_map.data, *skeleton], open_map
 
 
 class LinkJoiner:
-    """Makes one slice of adjacent ones without reading their linked payloads.
-
-    Blocks keep their digests, so damage that is copied unseen is still found later [C562].
-    """
+    """Makes one slice of adjacent ones without reading their linked payloads."""
 
     def __init__(self) -> None:
         self._old: list[Slice] = []
@@ -146,9 +156,12 @@ class LinkJoiner:
         self._size_bytes = self._stored_bytes = 0
 
     def add(self, of: Slice, stored: memoryview, *, where: str = "slice") -> None:
-        """Append a slice, given its stored bytes. Raises: the errors of ``decode_index``."""
-        if of.links is not None:
-            holes = LinkMap(stored, of, where=where).holes(0, of.size_bytes)
+        """Check the stored bytes of a slice [C562], and append it. Raises: the errors of ``decode_index``."""
+        if of.links is None:
+            for block, data in stored_blocks(stored, of, where=where):
+                check_block(data, block, where=where)
+        else:
+            holes = check_stored(stored, of, where=where).holes(0, of.size_bytes)
             by = self._size_bytes - of.index_bytes, self._stored_bytes - of.index_bytes
             self._holes += _shifted(holes, *by)
             self._files.update(dict(of.files))
@@ -164,7 +177,7 @@ class LinkJoiner:
         made, index = joined_slice(vcid, self._old, self._rows, token, at)
         skeleton, holes = [index, *self._parts], _shifted(self._holes, len(index), len(index))
         made = _with_links(made, len(holes), skeleton, self._files)
-        return made, [_encode_map(holes, made), *skeleton]
+        return made, [_encode_map(holes, made, _digest_of(skeleton)), *skeleton]
 
 
 def _shifted(holes: Iterable[Hole], by: int, stubs_by: int) -> list[Hole]:
@@ -209,7 +222,7 @@ class LinkMap:
             raise Corrupt(f"{where}: the links of the slice fail their checksum", where=where)
         if body[: len(_HEAD)] != _HEAD:
             raise InvalidRequest(f"{where}: links of format {body[4]}; this version reads {FORMAT}")
-        self._rows = body[len(_HEAD) :]
+        self._rows, self.skeleton_digest = body[len(_HEAD) : -_DIGEST_BYTES], body[-_DIGEST_BYTES:]
         values = numbers("Q", self._rows)
         self._ats, self._ends = values[0::6], values[1::6]
 
@@ -242,6 +255,16 @@ class LinkMap:
 
     def _numbered(self, first: int, end: int) -> list[Hole]:
         return [*map(Hole._make, _ROW.iter_unpack(self._rows[first * _ROW.size : end * _ROW.size]))]
+
+
+def check_stored(data: Buffer, of: Slice, *, where: str = "slice") -> LinkMap:
+    """Check the whole stored form of a slice with links. Raises: the errors of ``decode_index``."""
+    link_map = LinkMap(data, of, where=where)
+    assert of.links is not None
+    if _digest_of([memoryview(data)[of.links.map_bytes :]]) != link_map.skeleton_digest:
+        text = f"the slice of offsets {of.first_offset} to {of.end_offset - 1} fails its checksum"
+        raise Corrupt(f"{where}: {text}", where=where)
+    return link_map
 
 
 def _part_of(hole: Hole, lengths: list[int], begin: int, end: int) -> Missing | bytes:

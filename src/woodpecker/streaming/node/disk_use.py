@@ -162,8 +162,14 @@ class DiskUse:
         self.reserve_bytes = disk_space.reserve_of(
             layout, self._copy_bytes, seals_by_copying=self._log.kind is not Kind.OBJECT
         )
-        log_bytes = sum(extent.size_bytes for extent in layout.closed) + layout.open_bytes
-        self.stored_bytes = log_bytes + self._figures.stored_bytes + self._figures.unused_bytes
+        self._figures.linked_ends = {
+            end for end in self._figures.linked_ends if end > layout.trim_point
+        }
+        self.stored_bytes = (
+            _size_of(self._unlinked_layout())
+            + self._figures.stored_bytes
+            + self._figures.unused_bytes
+        )
         self._node.users[self] = storage
         self.space, self.room = await self._node.look(storage, at_once=at_once)
 
@@ -206,14 +212,13 @@ class DiskUse:
 
     def spent_bytes(self, unneeded: int) -> int:
         """Estimate how much of the log lies below a seq."""
-        layout = self.layout
-        extents = [(extent.base_seq, extent.end_seq, extent.size_bytes) for extent in layout.closed]
-        extents.append((layout.open_from, layout.tail, layout.open_bytes))
-        return sum(
-            size_bytes * (min(unneeded, end) - begin) // (end - begin)
-            for begin, end, size_bytes in extents
-            if begin < min(unneeded, end)
-        )
+        return _size_below(self.layout, unneeded)
+
+    def _unlinked_layout(self) -> Layout:
+        """Leave out the segments that the archive counts, because it shares their files."""
+        layout, ends = self.layout, self._figures.linked_ends
+        closed = tuple(one for one in layout.closed if one.is_page or one.end_seq not in ends)
+        return replace(layout, closed=closed)
 
     def _keeps_all_messages(self) -> bool:
         """Whether this is a young shared log, of which nothing but its own records is spent."""
@@ -241,11 +246,9 @@ class DiskUse:
             self.status, self._agenda, self._limits, self._limit_bytes = None, None, {}, 0
             return
         self._follow_channels()
-        fold, figures, layout = self._fold, self._figures, self.layout
-        spent_bytes = 0 if self._keeps_all_messages() else self.spent_bytes(unneeded)
-        needed_bytes = (
-            sum(extent.size_bytes for extent in layout.closed) + layout.open_bytes - spent_bytes
-        )
+        fold, figures, layout = self._fold, self._figures, self._unlinked_layout()
+        spent_bytes = 0 if self._keeps_all_messages() else _size_below(layout, unneeded)
+        needed_bytes = _size_of(layout) - spent_bytes
         status = DiskStatus(
             directory=self.directory,
             total_bytes=self.space.total_bytes,
@@ -260,3 +263,17 @@ class DiskUse:
             retained_bytes = status.retained_bytes - copying_bytes
             status = replace(status, retained_bytes=retained_bytes, copying_bytes=copying_bytes)
         self.status = status
+
+
+def _size_of(layout: Layout) -> int:
+    return sum(extent.size_bytes for extent in layout.closed) + layout.open_bytes
+
+
+def _size_below(layout: Layout, seq: int) -> int:
+    extents = [(extent.base_seq, extent.end_seq, extent.size_bytes) for extent in layout.closed]
+    extents.append((layout.open_from, layout.tail, layout.open_bytes))
+    return sum(
+        size_bytes * (min(seq, end) - begin) // (end - begin)
+        for begin, end, size_bytes in extents
+        if begin < min(seq, end)
+    )

@@ -2,20 +2,28 @@
 
 An object of the archive holds the slices of many channels, and only a fold knows where each begins
 and what its checksum is. So the folds are added first, and an object is then checked slice by slice
-as its bytes pass, which also lets an error name the damaged channel.
+as its bytes pass, which also lets an error name the damaged channel. A linked file is a sealed
+segment, whose blocks have checksums of their own.
 """
 
 from collections import defaultdict
+from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
 from woodpecker.log.integrity.large_objects import LARGE_BYTES, Check, Checks
+from woodpecker.log.integrity.passing_blocks import checking_blocks
 from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.splits.layout import log_of
-from woodpecker.streaming.node.archive.checked_blocks import Kept, checking_stored, kept_in
+from woodpecker.streaming.node.archive.checked_blocks import (
+    MOST_NAMED,
+    Kept,
+    checking_stored,
+    kept_in,
+)
 from woodpecker.streaming.node.upkeep import forks
 
 
@@ -37,6 +45,7 @@ class ObjectChecks:
     def __init__(self) -> None:
         # By the pchannel that stores the object, and then by the object's name.
         self._slices = defaultdict[str, dict[str, list[_ListedSlice]]](dict)
+        self._linked: set[str] = set()  # the names of linked files
 
     def add(self, pchannel: str, fold: Fold) -> None:
         """Note the slices that a log lists."""
@@ -45,15 +54,21 @@ class ObjectChecks:
                 continue
             channel, kept = fold.vchannels[vcid].name, kept_in(fold, vcid)
             for slice_ in archive.slices:
-                stored = fold.archive_objects[slice_.token]
-                objects = self._slices[stored.stored_in or pchannel]
-                objects.setdefault(name_of(stored), []).append(_ListedSlice(channel, kept, slice_))
+                listed = _ListedSlice(channel, kept, slice_)
+                for token, _ in slice_.uses:
+                    stored = fold.archive_objects[token]
+                    objects = self._slices[stored.stored_in or pchannel]
+                    objects.setdefault(name_of(stored), []).append(listed)
+                    if stored.is_linked:
+                        self._linked.add(name_of(stored))
 
     def of(self, pchannel: str, name: str) -> Checks:
         """Return the checks for an object of a pchannel's log."""
         where = f"log {log_of(pchannel)!r} object {name}"
         if name.startswith(forks.PREFIX):
             return {0: partial(_checking_fork, where)}
+        if name in self._linked and (users := self._slices[pchannel].get(name)):
+            return {0: partial(_checking_linked, users, where)}
         # If several folds list a slice, the key leaves only the check of the one added last.
         return {
             slice_.at: partial(
@@ -61,6 +76,18 @@ class ObjectChecks:
             )
             for channel, kept, slice_ in self._slices[pchannel].get(name, ())
         }
+
+
+def _checking_linked(users: Sequence[_ListedSlice], where: str) -> Check:
+    def is_needed(base_seq: int, end_seq: int) -> bool:
+        return any(
+            max(slice_.first_seq, kept.seq) < end_seq and base_seq < slice_.end_seq
+            for _, kept, slice_ in users
+        )
+
+    names = sorted({user.channel for user in users})
+    named = ", ".join(map(repr, names[:MOST_NAMED])) + (", ..." if names[MOST_NAMED:] else "")
+    return checking_blocks(is_needed, f"channel {named} may be damaged in {where}")
 
 
 def _checking_fork(where: str) -> Check:

@@ -3,7 +3,9 @@
 import asyncio
 
 import pytest
+from tests.unit.streaming.node.archive_kit import rewrite
 from tests.unit.streaming.node.kit import VCID, produce
+from tests.unit.streaming.node.test_archive_linking import fill, linking_log, message
 from tests.unit.streaming.node.test_freeing import (
     OTHER,
     SETTLE_S,
@@ -16,6 +18,7 @@ from tests.unit.tools.backup.test_live_backup import back_up, during, restored
 
 import woodpecker as wp
 from woodpecker.log.export import export
+from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import Delete
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools.backup.index import read_index
@@ -86,3 +89,21 @@ async def test_a_restored_store_archives_and_frees_without_touching_the_original
             assert await read(copy, new, 2) == [b"old", b"new"]
         assert await objects_of(cluster) == original
         assert await read(cluster, member, 1, vcid=OTHER) == [b"old"]
+
+
+@pytest.mark.parametrize("is_in_file", [True, False])
+@on_virtual_time
+async def test_a_backup_checks_both_parts_of_a_slice_with_links(tmp_path, is_in_file):
+    async with linking_log() as (cluster, member, producing):
+        await fill(member, producing)
+        await asyncio.sleep(30)
+        await back_up(cluster, tmp_path / "sound")
+        (slice_,) = member.leader.sequencer.fold.archives[VCID].slices
+        token, _ = slice_.uses[is_in_file]
+        name = name_of(member.leader.sequencer.fold.archive_objects[token])
+        old = message(4) if is_in_file else b"\xc4\x01k"
+        await rewrite(cluster, name, lambda data: data.replace(old, old[:-1] + b"?"))
+        with pytest.raises(wp.Corrupt, match=f"channel 'c{VCID}' .*damaged"):
+            await back_up(cluster, tmp_path / "damaged")
+    async with restored(tmp_path / "sound") as (copy, member):
+        assert await read(copy, member, 12) == [*map(message, range(12))]

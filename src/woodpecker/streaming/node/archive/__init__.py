@@ -11,13 +11,15 @@
 3. ``store.py`` writes the slices of many channels as one object and proves it [C920], while
    ``pipeline.py`` begins the next rounds. They append their records to the log in order, if
    ``streaming/core/archive/overlap.py`` accepts them. Those records add the slices to the fold
-   (``streaming/core/tables/archive.py``).
+   (``streaming/core/tables/archive.py``). On a disk, a round leaves large payloads in the files of
+   their segments, which ``linked_files.py`` links (``streaming/core/archive/linking.py``).
+   ``resolving.py`` puts them back for every reader (``streaming/codec/links.py``).
 4. ``starts.py`` raises the start of each channel whose oldest slices have expired by age or size
    (``streaming/core/archive/expiry.py``). The fold then drops those slices.
 5. In another task, ``merging.py`` merges small slices, joins the oldest larger ones if the log has
-   too many, and rewrites objects that are half dead. ``merge_planner.py`` finds that work
-   (``streaming/core/archive/joining.py``), ``joining.py`` streams what is too large for memory, and
-   ``purging.py`` rewrites a slice without its trimmed messages.
+   too many, rewrites objects that are half dead and releases linked files. ``merge_planner.py``
+   finds that work (``streaming/core/archive/joining.py``), ``joining.py`` streams what is too large
+   for memory, and ``purging.py`` rewrites a slice without its trimmed messages.
 6. In a third task, ``compactor.py`` compacts the channels that are due
    (``streaming/core/archive/compaction.py``). One pass fills the key map
    (``streaming/core/archive/key_map.py``) and marks what is superseded

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from woodpecker.errors import Corrupt
 from woodpecker.log.integrity import large_objects
 from woodpecker.log.integrity.large_objects import Check, ReadRange
-from woodpecker.streaming.codec.links import LinkMap
+from woodpecker.streaming.codec.links import check_stored
 from woodpecker.streaming.codec.slices import BlockInfo, check_block, decode_index
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.fold import Fold
@@ -77,8 +77,7 @@ def checking_stored(of: Slice, kept: Kept, where: str) -> Check:
     if of.links is None:
         yield from checking_slice(of, kept, where)
     else:
-        LinkMap((yield of.links.map_bytes), of, where=where)
-        decode_index((yield of.index_bytes), of, where=where)
+        check_stored((yield of.stored_bytes), of, where=where)
 
 
 async def read_blocks(

@@ -32,6 +32,7 @@ class ArchiveFigures:
             use after a split is divided among them.
         dead_bytes: the part of them that no slice uses any more.
         unused_bytes: the size of the objects that await deletion.
+        linked_ends: the end of each segment that this leader has linked, until it is trimmed.
         slices: the number of slices that the fold lists.
         backlog_bytes: the size of the messages that are not copied yet, including young ones.
         damaged_slices: the number of slices that merging or compaction could not read.
@@ -58,6 +59,7 @@ class ArchiveFigures:
         self.slowed_by_disk = False
         self.stored_bytes = self.dead_bytes = self.backlog_bytes = self.damaged_slices = 0
         self.slices = self.unused_bytes = 0
+        self.linked_ends: set[int] = set()
         self._damaged = damaged
         self._fold = fold
         self._runtime = runtime

@@ -1,8 +1,10 @@
 """Links the sealed files of a leader's segments for its rounds, by ``core/archive/linking.py``."""
 
+import asyncio
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import field
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
@@ -33,6 +35,7 @@ class _File:
         users: the rounds that may name it.
         stored: its description once it is linked.
         sealed: its index, while rounds use it.
+        linking: is held by the round that waits for its seal, and links it.
     """
 
     token: int
@@ -40,6 +43,7 @@ class _File:
     users: int = 0
     stored: ArchiveObject | None = None
     sealed: SealedFile | None = None
+    linking: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class RoundFiles:
@@ -127,7 +131,7 @@ class LinkedFiles:
         return any(file.segment.base_seq < seq for file in self._files.values())
 
     async def link(self, used: RoundFiles) -> None:
-        """Link a round's files once they are sealed, and complete its maps. Rounds take turns.
+        """Link a round's files once they are sealed, and complete its maps.
 
         Raises: NotLinked; Unavailable, OutcomeUnknown.
         """
@@ -137,7 +141,8 @@ class LinkedFiles:
             if not runs:
                 continue
             try:
-                sealed = await self._linked(file, used.since_ms)
+                async with file.linking:
+                    sealed = await self._linked(file, used.since_ms)
                 found = await sealed.find([Payloads(run.seq, run.lengths) for run in runs])
             except StaleMetadata:
                 raise
@@ -150,6 +155,8 @@ class LinkedFiles:
             one.close([starts[run.seq] for _, run in one.runs])
 
     async def _linked(self, file: _File, since_ms: float) -> SealedFile:
+        if file.stored is None and file.segment.base_seq < self._copied_to:
+            raise NotLinked(f"segment {file.segment.id} is copied like the one before it")
         if file.sealed is None:
             await self._wait_for_seal(file, since_ms)
             file.sealed = await self._segments.open(file.segment)
@@ -159,6 +166,8 @@ class LinkedFiles:
             if file.stored is None:
                 self._refused_ms = self._runtime.monotonic_ms()
                 raise self._given_up(file, "the file system refuses the link")
+            assert file.segment.end is not None
+            self._store.figures.linked_ends.add(file.segment.end.seq)
         return file.sealed
 
     async def _wait_for_seal(self, file: _File, since_ms: float) -> None:

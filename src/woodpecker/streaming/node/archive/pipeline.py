@@ -170,10 +170,7 @@ class Pipeline:
         leader, now_ms = self._leader, self._leader.runtime.monotonic_ms
         with upload:
             try:
-                if round_.has_links:
-                    if previous is not None:
-                        await previous
-                    await round_.link()
+                await round_.link()
                 begun_ms, at_once = now_ms(), self._most_uploads
                 await round_.upload(at_once)
             except Exception:
