@@ -84,6 +84,7 @@ async def work_beside_one_conversation(count):
         return counts
 
 
+@pytest.mark.slow
 @on_virtual_time
 async def test_no_periodic_work_visits_the_idle_channels():
     few, many = [await work_beside_one_conversation(count) for count in (FEW, MANY)]
@@ -97,6 +98,7 @@ async def test_no_periodic_work_visits_the_idle_channels():
     assert grown == {}
 
 
+@pytest.mark.slow
 @on_virtual_time
 async def test_a_few_writes_wait_for_their_checkpoint_but_a_deletion_does_not():
     async with conversations(FEW) as (cluster, leader):

@@ -89,7 +89,7 @@ def test_the_channels_with_a_prefix_are_erased(was_interrupted):
     on_stores(Kind.OBJECT, scenario)
 
 
-@pytest.mark.parametrize("mode", Kind)
+@pytest.mark.parametrize("mode", in_ci([Kind.OBJECT, Kind.QUORUM], Kind))
 def test_one_of_many_idle_channels_is_erased(mode):
     async def scenario(scene, _):
         await scene.fill(*NAMES)
