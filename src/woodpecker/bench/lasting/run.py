@@ -142,7 +142,7 @@ async def _client(job: Job, checkout: Path | None = None) -> AsyncIterator[_Clie
 async def _start_and_measure(
     started: AbstractAsyncContextManager[Server], plan: LastingPlan
 ) -> AsyncGenerator[Row]:
-    async with started as server, aclosing(_measure(server, plan)) as rows:
+    async with started as server, aclosing(measure_on(server, plan)) as rows:
         async for row in rows:
             yield row
 
@@ -176,7 +176,8 @@ async def _make_topic(server: Server, plan: LastingPlan, load: Load) -> str:
     return name
 
 
-async def _measure(server: Server, plan: LastingPlan) -> AsyncGenerator[Row]:
+async def measure_on(server: Server, plan: LastingPlan) -> AsyncGenerator[Row]:
+    """Yield the rows of one run on a server that has been started."""
     address, jobs = server.addresses[plan.client], []
     for load in (QUIET, plan.load):
         topic = await _make_topic(server, plan, load)

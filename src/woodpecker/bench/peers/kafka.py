@@ -105,7 +105,8 @@ def make_topic(address: str, config: dict[str, str], partitions: int = 1) -> str
     library = client_library("confluent_kafka.admin", "confluent-kafka")
     admin = library.AdminClient({"bootstrap.servers": address, "log_level": 0})
     topic = f"bench-{secrets.token_hex(4)}"
-    wanted = library.NewTopic(topic, num_partitions=partitions, replication_factor=1, config=config)
+    # It gets as many replicas as the cluster's default says.
+    wanted = library.NewTopic(topic, num_partitions=partitions, config=config)
     try:
         admin.create_topics([wanted], request_timeout=TIMEOUT_S)[topic].result(2 * TIMEOUT_S)
     except Exception as error:  # the client has one class for everything
