@@ -8,15 +8,13 @@ time.
 """
 
 import sys
-from collections import deque
-from mmap import mmap
+from mmap import ACCESS_COPY, mmap
 
 from woodpecker.log.formats.journal import RECORD_BYTES, padded
 
 SMALLEST_BYTES = 64 << 10
 _SLACK_BYTES = 8 << 10  # extra room for the headers and lengths of a block of a target size
 _LARGEST_POOLED_BYTES = 4 << 20
-_TRIES = 4  # oldest buffers looked at before a new one is made
 
 
 class PooledBuffer(mmap):
@@ -25,16 +23,15 @@ class PooledBuffer(mmap):
     pool: Buffers
 
 
-def _references(pool: deque[PooledBuffer]) -> int:
-    """Return the reference count of a pool's newest buffer."""
-    return sys.getrefcount(pool[-1])
+def _references(pool: list[PooledBuffer], index: int = 0) -> int:
+    return sys.getrefcount(pool[index])
 
 
 def _references_unused() -> int:
     """Return the reference count of an unused buffer, or 0 if a view does not add one to it."""
-    pool = deque([PooledBuffer(-1, 4096)])
+    pool = [PooledBuffer(-1, 4096)]
     unused = _references(pool)
-    view = memoryview(pool[-1])[1:2]
+    view = memoryview(pool[0])[1:2]
     seen = _references(pool)
     del view
     return unused if (seen, _references(pool)) == (unused + 1, unused) else 0
@@ -52,7 +49,7 @@ class Buffers:
     def __init__(self, keep_bytes: int) -> None:
         self._keep_bytes = keep_bytes
         self._bytes = 0
-        self._pools: dict[int, deque[PooledBuffer]] = {}
+        self._pools: dict[int, list[PooledBuffer]] = {}  # by size, in the order of their use
 
     @property
     def size_bytes(self) -> int:
@@ -64,10 +61,11 @@ class Buffers:
         size = _class_of(size_bytes)
         if size > _LARGEST_POOLED_BYTES + _SLACK_BYTES or not _UNUSED:
             return self._new(padded(size_bytes))
-        pool = self._pools.setdefault(size, deque())
-        for _ in range(min(_TRIES, len(pool))):
-            pool.rotate(-1)
-            if _references(pool) == _UNUSED:
+        pool = self._pools.setdefault(size, [])
+        # The first is usually free. Looking at all costs less than the page faults of a new one.
+        for index in range(len(pool)):
+            if _references(pool, index) == _UNUSED:
+                pool.append(pool.pop(index))
                 return pool[-1]
         return self._make(pool, size)
 
@@ -81,11 +79,12 @@ class Buffers:
         return isinstance(block.obj, PooledBuffer) and block.obj.pool is self
 
     def _new(self, size_bytes: int) -> PooledBuffer:
-        buffer = PooledBuffer(-1, size_bytes)
+        # The page faults of a shared mapping, which is the default, cost more.
+        buffer = PooledBuffer(-1, size_bytes, access=ACCESS_COPY)
         buffer.pool = self
         return buffer
 
-    def _make(self, pool: deque[PooledBuffer], size: int) -> PooledBuffer:
+    def _make(self, pool: list[PooledBuffer], size: int) -> PooledBuffer:
         if self._bytes + size > self._keep_bytes:
             self._forget_oldest()
         buffer = self._new(size)
@@ -97,9 +96,9 @@ class Buffers:
     def _forget_oldest(self) -> None:
         """Stop tracking the older half of the buffers. Unused ones are freed at once."""
         for size, pool in self._pools.items():
-            for _ in range(len(pool) // 2):
-                pool.popleft()
-                self._bytes -= size
+            count = len(pool) // 2
+            del pool[:count]
+            self._bytes -= count * size
 
 
 def _class_of(size_bytes: int) -> int:

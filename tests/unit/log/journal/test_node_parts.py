@@ -157,6 +157,17 @@ def test_buffers_are_used_again_when_nobody_looks_at_them():
     assert not buffers.owns(memoryview(bytearray(10)))
 
 
+def test_a_new_buffer_is_made_only_if_all_are_in_use():
+    """The tail cache frees the oldest blocks, and one is held throughout, as by a slow reader."""
+    buffers = Buffers(64 << 20)
+    held, cached = buffers.for_block(100_000), []
+    one_bytes = buffers.size_bytes
+    for _ in range(500):
+        cached = [*cached[-49:], buffers.for_block(100_000)]
+    assert buffers.size_bytes == 52 * one_bytes
+    assert len({id(block.obj) for block in (held, *cached)}) == 51
+
+
 @pytest.mark.parametrize("counts", ["more", "no views"])
 def test_buffers_do_not_rely_on_how_an_interpreter_counts(counts, monkeypatch):
     real = sys.getrefcount
