@@ -687,6 +687,10 @@ SNAPSHOTS = (
     StoredSnapshot(seq=100, token=DIGEST, parts=1, digest=TOKEN),
 )
 
+PUBLISHED_BROKERS = KafkaBrokers(
+    cluster="c" * 32,
+    brokers=(KafkaBroker(number=2, node="n", addresses=(("", "h", 9092),), incarnation="a" * 32),),
+)
 ACCESS_NOTE = AccessNote(
     permits=("0123456789abcdef",),
     denials=(Acl(Resource.TOPIC, "cards", True, "ann", Operation.READ, True, "192.0.2.1"),),
@@ -840,6 +844,11 @@ JSON = [
         file="stream-defaults.v1.json",
         make=lambda: stream_records.encode(TOPIC_DEFAULTS, nonce="5" * 32),
         value=TOPIC_DEFAULTS,
+    ),
+    Golden(
+        file="stream-kafka-incarnation.v1.json",
+        make=lambda: stream_records.encode(PUBLISHED_BROKERS, nonce="5" * 32),
+        value=PUBLISHED_BROKERS,
     ),
     Golden(
         file="stream-pchannel.v2.json",

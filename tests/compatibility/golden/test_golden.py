@@ -46,6 +46,7 @@ from woodpecker.streaming.core.records import (
     BroadcastRecord,
     CatalogHead,
     CatalogPage,
+    KafkaBrokers,
     PchannelRecord,
     VchannelRecord,
 )
@@ -108,6 +109,9 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-fork-originals.v1.json": decode_fork,
     "stream-origin.v1.json": decode_origin,
     "stream-stamp.v1.json": partial(stream_records.decode, type_=StampRecord, where="golden"),
+    "stream-kafka-incarnation.v1.json": partial(
+        stream_records.decode, type_=KafkaBrokers, where="golden"
+    ),
     "stream-settings.v1.json": partial(stream_records.decode, type_=SettingsNote, where="golden"),
     "stream-access-note.v1.json": partial(stream_records.decode, type_=AccessNote, where="golden"),
     "stream-access-held.v1.json": partial(stream_records.decode, type_=Rules, where="golden"),

@@ -8,6 +8,7 @@ from tests.unit.streaming.node.kit import Cluster
 from tests.unit.streaming.test_wrong_clocks import service, state_of
 
 from woodpecker.kafka.backend.brokers import FRESH_MS, NOTICE_MS, PATIENCE_MS, BrokerList
+from woodpecker.streaming.codec.records import KAFKA_BROKERS
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -25,16 +26,18 @@ async def two_members():
     async with service(cluster, members=2) as (client, _), AsyncExitStack() as stack:
         await client.create_channel("events")
 
-        async def start(node, *, waits=False):
+        async def start(node, *, waits=False, port=9092, incarnation=None):
             site = cluster.site()
             await site.client.open()
             records = StreamRecords(site.store, site.runtime)
-            brokers = BrokerList(records, client.environment, node, of_other_stores)
-            await brokers.register([("", node, 9092)])
+            (known,) = [one for one in (await state_of(client)).nodes if one.node == node]
+            incarnation = known.incarnation if incarnation is None else incarnation
+            env = client.environment
+            brokers = BrokerList(records, env, node, of_other_stores, incarnation=incarnation)
+            await brokers.register([("", node, port)])
             brokers.start()
             stack.push_async_callback(brokers.close)
             if waits:
-                (known,) = [one for one in (await state_of(client)).nodes if one.node == node]
                 await brokers.wait_until_listed(known.incarnation)
             return brokers
 
@@ -54,6 +57,37 @@ async def test_the_first_response_after_a_member_has_joined_names_it():
         assert await nodes_of(second) == ["m0", "m1"]
         await asyncio.sleep(1)
         assert await nodes_of(first) == ["m0", "m1"]
+
+
+@on_virtual_time
+async def test_requests_do_not_wait_for_the_store_once_all_addresses_are_known(monkeypatch):
+    async with two_members() as (start, _):
+        both = [await start("m0"), await start("m1")]
+        await nodes_of(both[0])
+        load, keys = StreamRecords.load, []
+
+        async def noting(records, key, *more, **options):
+            keys.append(key)
+            return await load(records, key, *more, **options)
+
+        monkeypatch.setattr(StreamRecords, "load", noting)
+        for pause_s in (1, 10, 100):
+            await asyncio.sleep(pause_s)
+            assert [await nodes_of(brokers) for brokers in both] == [["m0", "m1"]] * 2
+        assert KAFKA_BROKERS not in keys
+
+
+@pytest.mark.parametrize(
+    "earlier", ["an earlier process", ""], ids=["this version", "an older one"]
+)
+@on_virtual_time
+async def test_the_addresses_of_an_earlier_process_are_replaced(earlier):
+    async with two_members() as (start, _):
+        await start("m1", port=1, incarnation=earlier)
+        first = await start("m0")
+        assert [broker.port for broker in await first.all("")] == [1, 9092]
+        await start("m1", port=2, waits=True)
+        assert [broker.port for broker in await first.all("")] == [2, 9092]
 
 
 @on_virtual_time

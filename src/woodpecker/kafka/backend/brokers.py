@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from msgspec import UNSET
+
 from woodpecker.base.runtime.scope import Scope
 from woodpecker.base.runtime.shared import SharedQuestions
 from woodpecker.errors import Conflict, WoodpeckerError
@@ -40,7 +42,8 @@ class BrokerList:
     Each member gets its broker id once. A request waits for a refresh if the list is older than
     ``FRESH_MS``, because members must agree: librdkafka drops a broker that a response omits, and a
     consumer that loses its Metadata request that way is stuck before joining its group. If
-    the refresh takes longer than ``PATIENCE_MS``, requests get the last list until it ends.
+    the refresh takes longer than ``PATIENCE_MS``, requests get the last list until it ends. A
+    refresh asks the coordinator, and reads the store only while it lacks a live process's addresses.
 
     A request also waits for moves of pchannels that are about to end. A client that is told again
     that a partition has no leader backs off for up to a second, however soon one is there.
@@ -55,7 +58,10 @@ class BrokerList:
         node: str,
         of_other_stores: Callable[[Sequence[str]], Awaitable[set[str]]],
         notes: ServiceNotes | None = None,
+        *,
+        incarnation: str = "",
     ) -> None:
+        self._incarnation = incarnation
         self._notes = notes
         self._of_other_stores = of_other_stores
         self._records = records
@@ -97,7 +103,7 @@ class BrokerList:
 
         def decide(before: KafkaBrokers | None) -> KafkaBrokers:
             known = with_ids(before, earlier) or KafkaBrokers(cluster=token)
-            return with_broker(known, self._node, tuple(addresses), first_id)
+            return with_broker(known, self._node, tuple(addresses), first_id, self._incarnation)
 
         seen = await self._records.load(KAFKA_BROKERS)
         if seen.record is not None and seen.record == decide(seen.record):
@@ -235,6 +241,10 @@ class BrokerList:
         now_ms = self._env.runtime.monotonic_ms()
         if new:
             self._joined_ms = now_ms
+        wanted = {(node.node, node.incarnation) for node in alive if not known[node.incarnation]}
+        published = {(one.node, one.incarnation) for one in self._known.brokers if one.addresses}
+        if wanted | {(self._node, self._incarnation)} <= published:
+            return
         # In case a member was slower than that, the pause between reads doubles from then on.
         age_ms = self._read_ms - self._joined_ms
         if alive and (age_ms < STARTING_MS or now_ms - self._read_ms >= age_ms):
@@ -258,11 +268,17 @@ async def withdraw(records: StreamRecords, node: str) -> None:
 
 
 def with_broker(
-    known: KafkaBrokers, node: str, addresses: tuple[tuple[str, str, int], ...], first_id: int = 1
+    known: KafkaBrokers,
+    node: str,
+    addresses: tuple[tuple[str, str, int], ...],
+    first_id: int = 1,
+    incarnation: str = "",
 ) -> KafkaBrokers:
     """Return ``known`` with the addresses of ``node``, under its old broker id or the next one."""
     numbers = {broker.node: broker.number for broker in known.brokers}
     number = numbers.get(node, max(numbers.values(), default=first_id - 1) + 1)
     others = [broker for broker in known.brokers if broker.node != node]
-    mine = KafkaBroker(number=number, node=node, addresses=addresses)
+    mine = KafkaBroker(
+        number=number, node=node, addresses=addresses, incarnation=incarnation or UNSET
+    )
     return replace(known, brokers=tuple(sorted((*others, mine), key=lambda broker: broker.number)))

@@ -103,7 +103,14 @@ class KafkaRole:
         env.routing.start()
         parts.push_async_callback(env.dialer.close)
         parts.push_async_callback(env.routing.close)
-        brokers = BrokerList(records, env, node.node, self._streaming.of_other_stores, member.notes)
+        brokers = BrokerList(
+            records,
+            env,
+            node.node,
+            self._streaming.of_other_stores,
+            member.notes,
+            incarnation=node.incarnation,
+        )
         node.on_return(brokers.register_again)
         await process.patiently(lambda: brokers.register(self._addresses()))
         brokers.start()

@@ -29,6 +29,8 @@
 
 from enum import StrEnum
 
+from msgspec import UNSET, UnsetType
+
 from woodpecker.base.lazy_dataclasses import dataclass
 
 
@@ -400,11 +402,15 @@ class BroadcastKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KafkaBroker:
-    """A node's addresses for Kafka's clients. ``number`` is its permanent broker id."""
+    """A node's addresses for Kafka's clients. ``number`` is its permanent broker id.
+
+    ``incarnation`` is the process that has published them. Older versions ignore it, and drop it.
+    """
 
     number: int
     node: str
     addresses: tuple[tuple[str, str, int], ...]  # (name of the listener, host, port)
+    incarnation: str | UnsetType = UNSET
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -35,7 +35,12 @@ from woodpecker.streaming.core.access.acls import Acl
 from woodpecker.streaming.core.access.grants import Grant, LoginHold, Rules, User
 from woodpecker.streaming.core.backup.stamps import PREFIX, keeps_notes, stamps_in
 from woodpecker.streaming.core.channels.default_retention import FOREVER, is_outdated, without_mark
-from woodpecker.streaming.core.records import KafkaBrokers, TopicDefaults, VchannelRecord
+from woodpecker.streaming.core.records import (
+    KafkaBroker,
+    KafkaBrokers,
+    TopicDefaults,
+    VchannelRecord,
+)
 from woodpecker.streaming.core.splits.layout import Split
 
 # The notes lie among the stamps, so that one listing finds both.
@@ -219,7 +224,8 @@ def next_settings(earlier: Collection[str], digest: str) -> str:
 
 def only_ids(known: KafkaBrokers) -> KafkaBrokers:
     """Return the record without the brokers' addresses."""
-    return replace(known, brokers=tuple(replace(broker, addresses=()) for broker in known.brokers))
+    ids = (KafkaBroker(number=one.number, node=one.node, addresses=()) for one in known.brokers)
+    return replace(known, brokers=tuple(ids))
 
 
 def with_ids(stored: KafkaBrokers | None, noted: KafkaBrokers | None) -> KafkaBrokers | None:
