@@ -166,8 +166,7 @@ class Settle(Struct, frozen=True, kw_only=True):
     has_crashed: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Settled:
+class Settled(Struct, frozen=True, kw_only=True):
     """The worker's ``Settle`` with this number is durable, and so are its earlier ones."""
 
     worker: int

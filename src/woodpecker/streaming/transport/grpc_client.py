@@ -436,6 +436,7 @@ class GrpcStream:
             reads_bursts=not in_steps,
         )
         self._out, self._into = self._pipes.out, self._pipes.into
+        self.offer, self.receive_or_pass = self._pipes.offer, self._into.take
         self._call: Any = None
         if self._tokens is None:
             self._begin(dialer, method)

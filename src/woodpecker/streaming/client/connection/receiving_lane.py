@@ -2,6 +2,7 @@
 
 import asyncio
 from abc import ABC, abstractmethod
+from functools import partial
 from typing import Self
 
 from woodpecker.base.runtime.scope import Scope
@@ -15,13 +16,15 @@ from woodpecker.streaming.client.read.consumer import Consumer
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.core.refusals import LOGIN_OVER, Refusal
 from woodpecker.streaming.frames import MapEntry
-from woodpecker.streaming.ports import Stream
+from woodpecker.streaming.ports import PromptStream, Stream
 
 
 class ReceivingLane[Reader: Consumer | Worker, Up, Down](ABC):
     """Keeps one stream to a pchannel's leader for as long as it has readers: consumers or workers."""
 
     linger_ms = 0.0  # how long the stream outlasts its last reader
+    # These frames do not wake the receiving task, which would cost more than they do.
+    prompt_frames: tuple[type, ...] = ()
 
     def __init__(self, env: Environment, pchannel: str, group: LaneGroup[Self]) -> None:
         self._env = env
@@ -127,8 +130,11 @@ class ReceivingLane[Reader: Consumer | Worker, Up, Down](ABC):
         self._dirty = dict.fromkeys(self._readers)
         sender = Scope(self._env.runtime, on_failure=lambda _: stream.cut())
         sender.background(self._send(stream), f"ask {self._pchannel}")
+        receive = stream.receive
+        if self.prompt_frames and isinstance(stream, PromptStream):
+            receive = partial(stream.receive_or_pass, partial(self._take_at_once, entry))
         try:
-            while (frame := await stream.receive()) is not None:
+            while (frame := await receive()) is not None:
                 self._take(frame, entry)
         finally:
             self._gone.clear()
@@ -136,6 +142,15 @@ class ReceivingLane[Reader: Consumer | Worker, Up, Down](ABC):
                 if reader.is_on:
                     reader.on_detached()
             await sender.close()
+
+    def _take_at_once(self, entry: MapEntry, frame: Down) -> bool:
+        if type(frame) not in self.prompt_frames:
+            return False
+        try:
+            self._take(frame, entry)
+        except Exception:  # noqa: BLE001  the receiving task meets the same error, and ends the stream
+            return False
+        return True
 
     def _pause(self, reader: Reader, refusal: Refusal, entry: MapEntry) -> None:
         """Let a refused reader try again after a backoff."""

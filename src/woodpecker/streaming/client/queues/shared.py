@@ -474,6 +474,8 @@ class SharedSubscription:
                 again.
         """
         self._check()
+        # Iterating empties the buffer without new credit, which would then need its own round trip.
+        self._buffer.grant()
         await self._confirmed()
 
     async def _confirmed(self) -> None:

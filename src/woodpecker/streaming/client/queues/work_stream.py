@@ -35,6 +35,8 @@ LINGER_S = 0.002  # how long an acknowledgement waits for others while the progr
 class WorkLane(ReceivingLane[Worker, WorkUp, WorkDown]):
     """Carries all of this client's workers of one pchannel on one stream, and follows its leader."""
 
+    prompt_frames = (Jobs, Settled)
+
     def __init__(self, env: Environment, pchannel: str, group: LaneGroup[Self]) -> None:
         super().__init__(env, pchannel, group)
         self._linger: asyncio.TimerHandle | None = None

@@ -32,6 +32,9 @@ RETRY_MS = 1_000.0
 # New credit waits at most this long for the confirmation that was asked for in the same frame. On a
 # fast disk, the confirmation and the next jobs then share one packet and wake the worker only once.
 CREDIT_WAIT_S = 0.003
+# A worker that asks after every job is mostly waiting for the answer, and so has no use for the next
+# job yet. Its second packet would slow a busy machine, until nearly all confirmations came too late.
+ASKING_CREDIT_WAIT_S = 0.02
 FEED_US = 150  # the time of a delivery on the event loop, and of its acknowledgement
 
 _OfWorker = work_frames.Settle | work_frames.Demand | work_frames.Running
@@ -306,8 +309,8 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
         if frame.total:
             seat.total = frame.total
         if waits:
-            loop = asyncio.get_running_loop()
-            seat.credit_timer = loop.call_later(CREDIT_WAIT_S, self._feed, seat)
+            wait_s = ASKING_CREDIT_WAIT_S if 0 < seat.asked == frame.number - 1 else CREDIT_WAIT_S
+            seat.credit_timer = asyncio.get_running_loop().call_later(wait_s, self._feed, seat)
         if frame.number:
             seat.asked = frame.number
             seat.worker.queue.when_durable(partial(self._confirm, seat, frame.number))
