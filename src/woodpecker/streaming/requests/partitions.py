@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import field
 
+from msgspec import Struct
+
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
@@ -40,8 +42,7 @@ class MessageCounts:
     recent: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReadPoint:
+class ReadPoint(Struct, frozen=True, kw_only=True):
     """Whoever has seen all below this position and tick has seen all that was acknowledged before.
 
     ``read_bytes``: of the log, for consumers of the channel that were behind, since its owner began; ``own_bytes``: of
@@ -63,7 +64,7 @@ class ReadPoint:
     erased_end: Position | None = None
     last_message_ms: int = 0  # when the last message arrived, even a removed one; 0 if none has
     # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
-    originals: dict[int, int] = field(default_factory=dict)
+    originals: dict[int, int] = {}
     cuts: Sequence[GrowthCut] = ()  # those before ``position``
     counts: MessageCounts | None = None  # only if they were asked for
     is_finished: bool = False  # it takes no more messages

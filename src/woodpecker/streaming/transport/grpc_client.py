@@ -333,7 +333,8 @@ class GrpcEndpoint:
         unary = make(method.path, response_deserializer=method.parse_reply)
         identity, tokens, token = self._dialer.identity, self._dialer.tokens, ""
         try:
-            await self._connect(channel, what, timeout_ms)
+            if channel.get_state() is not grpc.ChannelConnectivity.READY:
+                await self._connect(channel, what, timeout_ms)
             if tokens is not None:
                 token = await self._token(timeout_ms)
             left_ms = timeout_ms - (self._dialer.runtime.monotonic_ms() - start_ms)

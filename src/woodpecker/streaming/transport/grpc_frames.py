@@ -7,6 +7,7 @@ default. Columns are copied as a whole.
 """
 
 import dataclasses
+import sys
 from collections import deque
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import MISSING
@@ -175,11 +176,15 @@ def _make_shape(descriptor: Descriptor) -> Shape:
     if cls is None:
         return _pair_shape(descriptor)
     defaults = defaults_of(cls)
-    parts = {field.name: _field(field, defaults[field.name]) for field in descriptor.fields}
+    # Keywords that are not interned are compared with each parameter, letter by letter.
+    fields = {sys.intern(field.name): field for field in descriptor.fields}
+    parts = {name: _field(field, defaults[name]) for name, field in fields.items()}
     # Most fields are plain numbers or text, for which a call would cost more than the copy.
-    plain = [field.name for field in descriptor.fields if _is_plain(field)]
-    columns = [field.name for field in descriptor.fields if _is_column(field)]
-    others = [name for name in parts if name not in plain and name not in columns]
+    plain = [name for name, field in fields.items() if _is_plain(field)]
+    columns = [name for name, field in fields.items() if _is_column(field)]
+    # Optional fields are mostly absent, and then need no call either.
+    optional = [name for name, field in fields.items() if _is_optional(field, defaults)]
+    others = [name for name in parts if name not in (*plain, *columns, *optional)]
     plain_of, columns_of, others_of = _getter(plain), _getter(columns), _getter(others)
     puts, gets = [parts[name][0] for name in others], [parts[name][1] for name in others]
     column_puts = [parts[name][0] for name in columns]
@@ -192,6 +197,9 @@ def _make_shape(descriptor: Descriptor) -> Shape:
         if columns:
             found = columns_of(value)
             _run(map(call, compress(column_puts, found), repeat(message), filter(None, found)))
+        for name in optional:
+            if (field := getattr(value, name)) is not None:
+                parts[name][0](message, field)
 
     def read(message: Any) -> Any:
         given = dict(zip(plain, plain_of(message), strict=True))
@@ -200,6 +208,8 @@ def _make_shape(descriptor: Descriptor) -> Shape:
         if columns:
             # Slicing a repeated field is much faster than iterating it, which ends with an exception.
             given.update(zip(columns, map(tuple, map(_COPY, columns_of(message))), strict=True))
+        for name in optional:
+            given[name] = parts[name][1](message) if message.HasField(name) else None
         return cls(**given)
 
     return fill, read
@@ -264,6 +274,10 @@ def _field(field: FieldDescriptor, default: Any) -> tuple[Put, Get]:
 
 def _is_plain(field: FieldDescriptor) -> bool:
     return not (field.message_type or field.enum_type or field.has_presence or _is_many(field))
+
+
+def _is_optional(field: FieldDescriptor, defaults: dict[str, Any]) -> bool:
+    return field.has_presence and field.enum_type is None and defaults[field.name] is None
 
 
 def _is_column(field: FieldDescriptor) -> bool:
@@ -345,7 +359,7 @@ def _repeated_message(name: str, shape: Shape) -> tuple[Put, Get]:
             for element in value:
                 fill(many.add(), element)
 
-    return put, lambda message: tuple(map(read, getattr(message, name)))
+    return put, lambda message: tuple(map(read, getattr(message, name)[:]))
 
 
 def _column(field: FieldDescriptor) -> tuple[Put, Get]:
@@ -363,9 +377,10 @@ def _column(field: FieldDescriptor) -> tuple[Put, Get]:
 def _map_field(name: str, entry: Descriptor) -> tuple[Put, Get]:
     inner = entry.fields_by_name["value"].message_type
     if inner is None:
+        # Even an empty map is slow to copy.
         return (
-            lambda message, value: getattr(message, name).update(value),
-            lambda message: dict(getattr(message, name)),
+            lambda message, value: getattr(message, name).update(value) if value else None,
+            lambda message: dict(found) if (found := getattr(message, name)) else {},
         )
     fill, read = shape_of(inner)
 
