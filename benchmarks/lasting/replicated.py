@@ -2,6 +2,8 @@
 
 A new producer sends the small messages at a steady rate, and times their acknowledgements. The
 flood is that of `bench lasting`, with one consumer, and its figures are those of its last third.
+Kafka is slow until its code is compiled, so it first gets small messages for a fifth of
+--kafka-warm-up too.
 
 The systems:
   old     three members of the release, in mode quorum on the distant bucket
@@ -114,10 +116,11 @@ def send_steadily(address, topic, seconds):
     return waits_ms
 
 
-def measure_small(address, given):
+def measure_small(server, given):
     """The figures ``first`` and ``later`` are the longest wait of the first second, and the rest."""
+    address = server.addresses["kafka"]
     topic = make_topic(address, {}, PARTITIONS)
-    send_steadily(address, topic, given.warm_up)
+    send_steadily(address, topic, given.warm_up + int(server.warm_up_s / 5))
     waits_ms = send_steadily(address, topic, given.small_seconds)
     every, later = sorted(waits_ms), sorted(waits_ms[SMALL_RATE:])
     p50, p99 = every[len(every) // 2], every[len(every) * 99 // 100]
@@ -138,7 +141,7 @@ async def measure(given, system, url, release):
         checkout = release if system == "old" else None
         started = brokers(target, plan) if system in PEERS else woodpecker(target, plan, checkout)
         server = await stack.enter_async_context(started)
-        small = await asyncio.to_thread(measure_small, server.addresses["kafka"], given)
+        small = await asyncio.to_thread(measure_small, server, given)
         rows = [row async for row in measure_on(server, plan)] if plan.seconds else []
     run = summary(Case(plan.load, plan.seconds), rows, [])
     return {**run, "system": system, "figures": small | run["figures"]}
