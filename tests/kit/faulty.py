@@ -24,8 +24,17 @@ from woodpecker.log.segments.base import (
     SegmentStore,
     SegmentWriter,
 )
-from woodpecker.log.storage import creating, linking
-from woodpecker.log.storage.base import Buffer, ChecksumStore, Feature, ObjectInfo, ObjectStore
+from woodpecker.log.storage import creating
+from woodpecker.log.storage.base import (
+    Buffer,
+    ChecksumStore,
+    Feature,
+    ObjectInfo,
+    ObjectStore,
+    can_link,
+    get_ranges,
+    link_object,
+)
 
 LATE_MS = 3_000.0
 WRITES = ("create", "replace", "put", "remove")
@@ -172,13 +181,13 @@ class FaultyObjectStore:
         )
 
     async def can_link(self) -> bool:
-        return await linking.can_link(self.inner)
+        return await can_link(self.inner)
 
     async def link(self, source: str, key: str) -> bool:
-        return await self.faults.around("link", key, lambda: linking.link(self.inner, source, key))
+        return await self.faults.around("link", key, lambda: link_object(self.inner, source, key))
 
     async def get_ranges(self, key: str, ranges: Sequence[tuple[int, int]]) -> Sequence[Buffer]:
-        get = partial(linking.get_ranges, self.inner, key, ranges)
+        get = partial(get_ranges, self.inner, key, ranges)
         return await self.faults.around("get", key, get)
 
     async def head(self, key: str) -> ObjectInfo | None:

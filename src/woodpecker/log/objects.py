@@ -28,8 +28,15 @@ from woodpecker.log.formats import keys
 from woodpecker.log.rules.disk_space import Copy, may_copy
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.service_logs import check_free
-from woodpecker.log.storage import creating, linking
-from woodpecker.log.storage.base import Buffer, ObjectStore, Range, WideStream
+from woodpecker.log.storage import creating
+from woodpecker.log.storage.base import (
+    Buffer,
+    ObjectStore,
+    Range,
+    WideStream,
+    get_ranges,
+    link_object,
+)
 from woodpecker.log.storage.names import BulkLength
 from woodpecker.observability.names import Counter
 
@@ -200,17 +207,17 @@ class LogObjects:
         storages = self._storages or (await self._manifest()).storages
         url = storages[storage if 0 <= storage < len(storages) else 0]
         with suppress(NotFound):
-            return await linking.get_ranges(self._env.adapters.objects(url), key, ranges)
+            return await get_ranges(self._env.adapters.objects(url), key, ranges)
         for store in await self._stores():
             with suppress(NotFound):
-                return await linking.get_ranges(store, key, ranges)
+                return await get_ranges(store, key, ranges)
         raise NotFound(f"log {self._log!r} has no object {name!r}")
 
     async def link(self, name: str, source: str, *, storage: int) -> bool:
         """Internal: name the object at the key ``source``, or return False if that is impossible."""
         self._check_writable()
         key, store = keys.caller_object(self._log_id, name), await self._store(storage)
-        link = partial(linking.link, store, source, key)
+        link = partial(link_object, store, source, key)
         is_linked = await with_retries(self._env.runtime, link, OutcomeUnknown, tries=TRIES)
         await self._confirm(store, key, name)
         return is_linked

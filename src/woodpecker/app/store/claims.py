@@ -19,13 +19,16 @@ from woodpecker.log.metadata.catalog import Catalog
 from woodpecker.log.metadata.history import History
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Manifest, Segment
-from woodpecker.log.storage import creating, linking
+from woodpecker.log.storage import creating
 from woodpecker.log.storage.base import (
     Buffer,
     Feature,
     ObjectInfo,
     ObjectStore,
     Range,
+    can_link,
+    get_ranges,
+    link_object,
     scrub_objects,
 )
 from woodpecker.log.storage.creating import ensure_object
@@ -164,15 +167,15 @@ class GuardedStore:
         return await self._inner.get(key, start=start, length=length)
 
     async def can_link(self) -> bool:
-        return await linking.can_link(self._inner)
+        return await can_link(self._inner)
 
     async def link(self, source: str, key: str) -> bool:
         await self._check(begins=True)
-        return await linking.link(self._inner, source, key)
+        return await link_object(self._inner, source, key)
 
     async def get_ranges(self, key: str, ranges: Sequence[Range]) -> Sequence[Buffer]:
         await self._check()
-        return await linking.get_ranges(self._inner, key, ranges)
+        return await get_ranges(self._inner, key, ranges)
 
     async def head(self, key: str) -> ObjectInfo | None:
         await self._check()

@@ -6,16 +6,19 @@ never retry a conditional write that may have arrived: the caller can find out w
 a cut connection, 409 or 5xx a write is ``OutcomeUnknown``. Listings are sorted and follow every page.
 """
 
-from collections.abc import AsyncIterable, AsyncIterator, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Literal, Protocol, runtime_checkable
+from typing import Literal, Protocol, cast, runtime_checkable
 
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.waves import in_pool
 
 Buffer = bytes | bytearray | memoryview
 Range = tuple[int, int]
 """A start and a length."""
 Feature = Literal["create_if_absent", "compare_and_swap"]
+# Scattered ranges are read in spans, since a bucket sends a gap faster than it answers a request.
+GAP_BYTES, SPAN_BYTES, SPANS_AT_ONCE = 256 << 10, 4 << 20, 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,7 +172,7 @@ class ChecksumStore(Protocol):
 
 @runtime_checkable
 class LinkingStore(Protocol):
-    """An optional capability of an ``ObjectStore``. Use it through ``linking.py``."""
+    """An optional capability of an ``ObjectStore``. Use it through the functions below."""
 
     async def can_link(self) -> bool:
         """Return whether ``link`` is likely to work, and many small reads are cheap."""
@@ -185,3 +188,46 @@ class LinkingStore(Protocol):
 
     async def get_ranges(self, key: str, ranges: Sequence[Range]) -> Sequence[Buffer]:
         """Do the same as ``get`` for each range, in one request. The key must be durable."""
+
+
+async def can_link(store: ObjectStore) -> bool:
+    """Return whether a store can give an object a second key."""
+    return issubclass(type(store), LinkingStore) and await cast("LinkingStore", store).can_link()
+
+
+async def link_object(store: ObjectStore, source: str, key: str) -> bool:
+    """Do what ``LinkingStore.link`` describes, in any store."""
+    is_able = issubclass(type(store), LinkingStore)
+    return is_able and await cast("LinkingStore", store).link(source, key)
+
+
+async def get_ranges(store: ObjectStore, key: str, ranges: Sequence[Range]) -> Sequence[Buffer]:
+    """Read ascending ranges of an object in any store, since a restore may have moved it there."""
+    if issubclass(type(store), LinkingStore):
+        return await cast("LinkingStore", store).get_ranges(key, ranges)
+
+    async def read(start: int, length: int) -> Buffer:
+        return (await store.get(key, start=start, length=length))[0]
+
+    return await read_in_spans(read, ranges)
+
+
+async def read_in_spans(
+    read: Callable[[int, int], Awaitable[Buffer]], ranges: Sequence[Range]
+) -> Sequence[Buffer]:
+    """Read ascending ranges, with one call for those that lie near each other."""
+    spans: list[list[Range]] = []
+    for start, length in ranges:
+        is_near = bool(spans) and start - sum(spans[-1][-1]) <= GAP_BYTES
+        if is_near and start + length - spans[-1][0][0] <= SPAN_BYTES:
+            spans[-1].append((start, length))
+        else:
+            spans.append([(start, length)])
+
+    async def get(span: list[Range]) -> list[Buffer]:
+        first = span[0][0]
+        data = await read(first, sum(span[-1]) - first)
+        # Copies let go of the gaps.
+        return [bytes(memoryview(data)[start - first :][:length]) for start, length in span]
+
+    return [part for parts in await in_pool(get, spans, SPANS_AT_ONCE) for part in parts]

@@ -4,13 +4,16 @@ from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from pathlib import Path
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.log.storage import creating, linking
+from woodpecker.log.storage import creating
 from woodpecker.log.storage.base import (
     Buffer,
     Feature,
     ObjectInfo,
     ObjectStore,
     Range,
+    can_link,
+    get_ranges,
+    link_object,
     scrub_objects,
 )
 from woodpecker.observability.base import Observer
@@ -72,15 +75,15 @@ class InstrumentedStore:
         return data, info
 
     async def can_link(self) -> bool:
-        return await linking.can_link(self._inner)
+        return await can_link(self._inner)
 
     async def link(self, source: str, key: str) -> bool:
         with self._requests.one("link"):
-            return await linking.link(self._inner, source, key)
+            return await link_object(self._inner, source, key)
 
     async def get_ranges(self, key: str, ranges: Sequence[Range]) -> Sequence[Buffer]:
         with self._requests.one("get"):
-            parts = await linking.get_ranges(self._inner, key, ranges)
+            parts = await get_ranges(self._inner, key, ranges)
         self._observer.count(Counter.STORE_RECEIVED_BYTES, sum(map(len, parts)))
         return parts
 

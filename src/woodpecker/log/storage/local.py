@@ -37,7 +37,7 @@ from woodpecker.log.formats import endmark, notes
 from woodpecker.log.rules.file_rules import UNIT_BYTES
 from woodpecker.log.storage import local_files as files
 from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, Range
-from woodpecker.log.storage.local_large import LargeWriter, check_end, read_direct
+from woodpecker.log.storage.local_large import LargeWriter, check_end, read_ranges_direct
 from woodpecker.log.storage.local_mount import Mount
 from woodpecker.log.storage.local_paths import KeyPaths
 from woodpecker.log.storage.local_records import RECORD_SUFFIX, RecordFiles, Version
@@ -244,17 +244,19 @@ class LocalObjectStore:
     def _read_ranges(self, ranges: Sequence[Range], path: str) -> Sequence[Buffer]:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            size_bytes = os.fstat(fd).st_size
-            return [self._read_range(fd, size_bytes, start, length) for start, length in ranges]
+            return self._read_from(fd, os.fstat(fd).st_size, ranges)
         finally:
             os.close(fd)
 
-    def _read_range(self, fd: int, size_bytes: int, start: int, length: int | None) -> Buffer:
-        first, end = byte_range(size_bytes, start, length)
-        is_bulk = isinstance(length, BulkLength) and self._is_large(size_bytes, end - first)
-        if is_bulk and (data := read_direct(fd, first, end)) is not None:
-            return data
-        return files.read_range(fd, first, end)
+    def _read_from(
+        self, fd: int, size_bytes: int, ranges: Sequence[tuple[int, int | None]]
+    ) -> Sequence[Buffer]:
+        bounds = [byte_range(size_bytes, start, length) for start, length in ranges]
+        is_bulk = all(isinstance(length, BulkLength) for _, length in ranges)
+        is_large = is_bulk and self._is_large(size_bytes, sum(end - first for first, end in bounds))
+        if is_large and (parts := read_ranges_direct(fd, bounds)) is not None:
+            return parts
+        return [files.read_range(fd, first, end) for first, end in bounds]
 
     def _write_and_sync(self, temp: files.TempFile, data: memoryview) -> None:
         if len(data) > LARGE_BYTES:
@@ -319,7 +321,7 @@ class LocalObjectStore:
             facts = files.facts_of(status)
             if not facts.settled:
                 files.settle(path)
-            return self._read_range(fd, facts.size, start, length), _info(key, facts)
+            return self._read_from(fd, facts.size, [(start, length)])[0], _info(key, facts)
         finally:
             os.close(fd)
 

@@ -9,7 +9,7 @@ the disk's own cache. So a large file is synced in steps, which costs little wit
 
 import errno
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from mmap import mmap
 
 from woodpecker.base.host.buffer_pool import BUFFERS
@@ -149,22 +149,32 @@ def read_direct(fd: int, first: int, end: int) -> memoryview | None:
 
     The result is shorter if the file is. Raises: OSError.
     """
+    found = read_ranges_direct(fd, [(first, end)])
+    return None if found is None else found[0]
+
+
+def read_ranges_direct(fd: int, bounds: Sequence[tuple[int, int]]) -> list[memoryview] | None:
+    """Do the same as ``read_direct`` for several ranges, which share one buffer."""
     if not set_direct(fd, on=True):
         return None
-    begin, done = first - first % UNIT_BYTES, 0
-    into = BUFFERS.take(padded(end - begin))
-    begin_step(len(into))
+    sizes = [padded(end - first + first % UNIT_BYTES) for first, end in bounds]
+    free, found = BUFFERS.take(sum(sizes)), []
+    begin_step(len(free))
     try:
-        while done < end - begin and (count := os.preadv(fd, [into[done:]], begin + done)):
-            done += count
+        for (first, end), size_bytes in zip(bounds, sizes, strict=True):
+            begin, done = first - first % UNIT_BYTES, 0
+            into, free = free[:size_bytes], free[size_bytes:]
+            while done < end - begin and (count := os.preadv(fd, [into[done:]], begin + done)):
+                done += count
+            # Beyond what was read, the buffer holds the bytes of its last owner [L61].
+            found.append(into[first - begin : min(done, end - begin)].toreadonly())
     except OSError as error:
         if error.errno != errno.EINVAL:
             raise
         return None
     finally:
         set_direct(fd, on=False)
-    # Beyond what was read, the buffer holds the bytes of its last owner [L61].
-    return into[first - begin : min(done, end - begin)].toreadonly()
+    return found
 
 
 def check_end(

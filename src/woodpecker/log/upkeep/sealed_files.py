@@ -14,8 +14,7 @@ from woodpecker.log.formats.sealed import SealedIndex
 from woodpecker.log.integrity.sealed_objects import read_tail
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Manifest, Segment
-from woodpecker.log.storage import linking
-from woodpecker.log.storage.base import ObjectStore
+from woodpecker.log.storage.base import ObjectStore, can_link, get_ranges
 from woodpecker.log.upkeep.kept import on_kept
 from woodpecker.log.upkeep.sealing import seal_log
 from woodpecker.log.write.writer import LogWriter
@@ -47,7 +46,7 @@ class SealedFile:
         blocks = [bisect_right(index.base_seqs, run.seq) - 1 for run in wanted]
         distinct = sorted(set(blocks))
         ranges = [(index.offsets[at], HEADER_BYTES + 4 * index.counts[at]) for at in distinct]
-        heads = await linking.get_ranges(self._store, self.key, ranges)
+        heads = await get_ranges(self._store, self.key, ranges)
         layouts = {at: self._layout(at, head) for at, head in zip(distinct, heads, strict=True)}
         found = []
         for (seq, lengths), at in zip(wanted, blocks, strict=True):
@@ -85,7 +84,7 @@ class SealedFiles:
         """Return whether the storage to which the log is written has links. It costs no request."""
         manifest = self._chain.seen
         url = manifest.storages[manifest.storage]
-        return await linking.can_link(self._env.adapters.objects(url))
+        return await can_link(self._env.adapters.objects(url))
 
     async def linkable(self, begin: int, end: int, most: int) -> list[Segment]:
         """Return the first segments with entries in a range that will be sealed as one object."""

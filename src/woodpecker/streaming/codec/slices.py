@@ -228,7 +228,7 @@ class SliceWriter:
             self._lengths[len(self._entries)] = lengths
             self.large_bytes += size_bytes
 
-    def _place_large(self, entries: Sequence[Entry]) -> None:
+    def _locate_large(self, entries: Sequence[Entry]) -> None:
         part = len(self._parts) + 2  # after the index, and what precedes the first payload
         for number, entry in enumerate(entries):
             if lengths := self._lengths.pop(number, None):
@@ -243,7 +243,7 @@ class SliceWriter:
         is_large = self.size_bytes - self._stored_bytes >= payloads * SHARED_PAYLOAD_BYTES
         if self._lengths:
             is_large = True
-            self._place_large(entries)
+            self._locate_large(entries)
         if is_large and self._compression == NONE:
             parts, compression = _parts_of(entries), NONE
             raw_bytes = size_bytes = sum(map(len, parts))

@@ -18,8 +18,7 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.log.formats.block import Buffer
 from woodpecker.log.integrity.large_objects import Checker, ReadRange, in_parts
-from woodpecker.log.storage.base import Range
-from woodpecker.log.storage.linking import read_in_spans
+from woodpecker.log.storage.base import Range, read_in_spans
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.broadcast_origin import with_origin
 from woodpecker.streaming.codec.cursors import decode_cursor

@@ -1,11 +1,14 @@
 """Reads the bytes of a slice from wherever they lie. Every reader of slices goes through here."""
 
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol
+from mmap import mmap
+from typing import Protocol, cast
 
+from woodpecker.base.host.buffer_pool import BUFFERS
 from woodpecker.errors import Corrupt, NotFound
+from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.objects import in_bulk
-from woodpecker.log.storage.base import Buffer, Range
 from woodpecker.streaming.codec.links import LinkMap, Missing
 from woodpecker.streaming.core.archive.records import ArchiveObject, Slice
 from woodpecker.streaming.core.archive.rules import name_of
@@ -26,7 +29,7 @@ class Objects(Protocol):
         """Return a range of an object."""
 
     async def read_ranges(
-        self, name: str, ranges: Sequence[Range], *, storage: int
+        self, name: str, ranges: Sequence[tuple[int, int]], *, storage: int
     ) -> Sequence[Buffer]:
         """Return ascending ranges of an object."""
 
@@ -81,7 +84,7 @@ class SliceBytes:
                 parts += piece.filled(found[piece.token, piece.start, piece.length])
             else:
                 parts.append(piece)
-        return b"".join(parts)
+        return _joined(parts, end - start)
 
     async def read_stored(self, start: int, length: int) -> Buffer:
         """Return a range of what the slice's own object has of it."""
@@ -104,3 +107,15 @@ class SliceBytes:
             for (start, length), part in zip(ranges, parts, strict=True):
                 found[token, start, length] = part
         return found
+
+
+def _joined(parts: Sequence[Buffer], size_bytes: int) -> Buffer:
+    """Join in a pooled buffer if it is large, because fresh memory costs more than the copy."""
+    if size_bytes < SMALL_BYTES:
+        return b"".join(parts)
+    data = BUFFERS.take(size_bytes)
+    mapping = cast("mmap", data.obj)
+    mapping.seek(0)
+    deque(map(mapping.write, parts), maxlen=0)
+    # The rest of the buffer holds the bytes of its last owner [L61].
+    return data[: mapping.tell()].toreadonly()
