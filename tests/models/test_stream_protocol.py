@@ -5,7 +5,7 @@ stream-cursors, stream-groups, stream-consumers, stream-records, stream-compact,
 stream-archive-overlap, stream-starts, stream-growth, stream-catalog, stream-defaults,
 stream-mirrors, stream-subscriptions, stream-queues, stream-restores, stream-splits, stream-sinks,
 stream-sink-tombstones, stream-joins, stream-conditions, stream-removals, stream-channel-life,
-stream-erasure) shows the numbers, with ``--stories`` the counter-examples.
+stream-erasure, stream-links) shows the numbers, with ``--stories`` the counter-examples.
 """
 
 import pytest

@@ -3,6 +3,7 @@
 from tests.kit.stream_model.access_notes import ACCESS_NOTES
 from tests.kit.stream_model.archive.cases import ARCHIVE
 from tests.kit.stream_model.archive.join_cases import JOINS
+from tests.kit.stream_model.archive.links import LINKS
 from tests.kit.stream_model.archive.overlap_cases import OVERLAP
 from tests.kit.stream_model.catalog.cases import CATALOG
 from tests.kit.stream_model.channel_life import CHANNEL_LIFE
@@ -62,6 +63,7 @@ PARTS = (
     ARCHIVE,
     OVERLAP,
     JOINS,
+    LINKS,
     STARTS,
     REMOVALS,
     QUEUES,
