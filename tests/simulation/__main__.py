@@ -13,7 +13,7 @@ without a theme), and some of their clients behave like releases that know nothi
 every twenty seeds of the kind ``kafka`` give some topics mode ``quorum``, and also kill journals.
 Another one breaks a link or the way to the store for a minute, and checks who steps aside
 (``kafka_sim/ward.py``). Two more kill leaders within purges, joins and compactions
-(``kafka_sim/rewrites.py``).
+(``kafka_sim/rewrites.py``). In the first three kinds, a third of the seeds link files as a disk does.
 
 ``--mutants`` plants each mutant in turn, and fails unless these seeds catch nine in ten.
 ``--tries N`` limits the seeds for each. The six mutants that no seed catches are listed with their

@@ -56,6 +56,7 @@ def draw(seed: int) -> KafkaPlan:
     if theme := RARE_THEMES.get(seed % 20) or THEMES.get(seed % 10):
         plan.theme = theme.__name__.removeprefix("_")
         theme(plan)
+    stream_plan.draw_links(seed, plan)
     return plan
 
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, fields, replace
 
 from tests.kit.kafka_sim import plan as kafka_plan
 from tests.kit.kafka_sim.ledger import Topic
-from tests.kit.stream_sim.plan import with_joins
+from tests.kit.stream_sim.plan import draw_links, with_joins
 
 from woodpecker.testing.sim.weather import Fault
 
@@ -65,6 +65,7 @@ def draw(seed: int) -> WorkPlan:
         base.topics = (Topic(name=kafka_plan.KEPT), Topic(name="cut", is_cut=True))
         base.users, base.pace_ms, base.settings = "kp", 300.0, with_joins(base.settings)
         base.progress, base.admin_s = "join streamed", 1.0
+    draw_links(seed, base)
     base.topics = tuple(replace(one, may_be_held=True) for one in base.topics)
     topics = [base.topics[0], *rng.choices(base.topics, k=rng.choice((0, 1)))]
     return WorkPlan(

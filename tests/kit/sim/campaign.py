@@ -73,6 +73,7 @@ STREAM_ACTIONS = (  # the same, of a streaming service
     "archive rounds overlap",
     "join streamed",
     "trimmed head removed",
+    "linked payloads copied",
     "subscriber ended: fenced",
 )
 
@@ -89,6 +90,7 @@ KAFKA_ACTIONS = (  # the same, of Kafka applications and the archive
     "archive rounds overlap",
     "join streamed",
     "trimmed head removed",
+    "linked payloads copied",
     "start raised by size",
     "native reader out of range",
     "FetchRequest: OFFSET_OUT_OF_RANGE",
@@ -111,6 +113,7 @@ QUEUE_ACTIONS = (  # the same, of work queues
     "queue reset",
     "join streamed",
     "trimmed head removed",
+    "linked payloads copied",
     "dead letter",
     "NativeWorker: hang",
     "NativeWorker: die",

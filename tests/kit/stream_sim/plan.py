@@ -52,6 +52,7 @@ class Plan:
         progress: what must happen between two strikes, as in ``Nemesis.run``.
         trims: a user trims the first channel now and then.
         stops_heirs: after every split, the member that gets the child is stopped.
+        links: the store links files, as a disk does.
         deposes: leaders are stopped and replaced. spares_users: only members are killed or stopped.
     """
 
@@ -100,6 +101,7 @@ class Plan:
     spares_users: bool = False
     trims: bool = False
     adds_channels: bool = True
+    links: bool = False
 
     def __str__(self) -> str:
         return " ".join(
@@ -157,7 +159,9 @@ def draw(seed: int) -> Plan:
     if theme := _one_channel if seed % 39 == ONE_CHANNEL_SEED else theme:
         plan.theme = theme.__name__.removeprefix("_")
         theme(plan, rng)
+        draw_links(seed, plan)
         return plan
+    draw_links(seed, plan)
     draw_splits(seed, plan)
     if plan.splits:
         plan.channels, plan.subscribers = 3, max(1, plan.subscribers)
@@ -274,6 +278,19 @@ def draw_splits(seed: int, plan: Plan) -> None:
         plan.splits = True
         # These are the producers, deleters, readers, subscribers, guests and workers.
         plan.old_clients = "".join(letter for letter in "pdrsvw" if rng.random() < 0.5)
+
+
+def draw_links(seed: int, plan: Plan) -> None:
+    """Let every third seed link all batches, unless it is about joins or has no tiny archive."""
+    is_tiny = plan.settings.archive_interval_ms < DEFAULTS.archive_interval_ms
+    if seed % 3 == 0 and is_tiny and plan.progress != "join streamed":
+        plan.links = True
+        plan.settings = replace(
+            plan.settings,
+            archive_link_bytes=1,
+            archive_link_round_bytes=1,
+            archive_dead_age_ms=random.Random(f"stream links {seed}").choice((2_000, 6_000)),
+        )
 
 
 def draw_budget(seed: int, plan: Plan) -> None:

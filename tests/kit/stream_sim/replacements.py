@@ -12,13 +12,16 @@ from tests.kit.stream_sim.town import Town
 from woodpecker.errors import Corrupt
 from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.objects import LogObjects, Proof
+from woodpecker.log.storage.base import Range
 from woodpecker.streaming.codec.slices import Entry, decode_block, stored_blocks
 from woodpecker.streaming.core.archive import rules as archive
-from woodpecker.streaming.core.archive.records import Replacement, Slice
+from woodpecker.streaming.core.archive.records import ArchiveObject, Replacement, Slice
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.archive.keyed_entries import open_entry
+from woodpecker.streaming.node.archive.resolving import SliceBytes
 from woodpecker.streaming.node.archive.store import ArchiveStore
+from woodpecker.testing.sim.line import now
 
 # A join makes many reads, and one upload.
 DAMAGED_SHARES = {"read": 0.05, "upload": 0.3}
@@ -65,6 +68,21 @@ def watching_replacements(town: Town) -> Iterator[None]:
         yield
 
 
+class _Objects:
+    """The archive objects of all logs, by their tokens. Its methods raise KeyError."""
+
+    def __init__(self, town: Town) -> None:
+        self._stored = {key[-16:]: found.data for key, found in town.bucket.objects.items()}
+
+    async def read(self, name: str, *, start: int, length: int, storage: int) -> Buffer:
+        return self._stored[name[-16:]][start : start + length]
+
+    async def read_ranges(
+        self, name: str, ranges: Sequence[Range], *, storage: int
+    ) -> Sequence[Buffer]:
+        return [self._stored[name[-16:]][start:][:length] for start, length in ranges]
+
+
 class _Witness:
     def __init__(self, town: Town) -> None:
         self.streamed: set[int] = set()
@@ -99,6 +117,8 @@ class _Witness:
         if _retained(before, start, seq) != _retained(after, start, seq):
             town.fail("C50", f"{change} does not hold the messages of {old} from {start} on")
         for new in change.slices:
+            if any(one.links for one in old):
+                town.coverage["links kept" if new.links else "linked payloads copied"] += 1
             is_join = len(old) > 1 and new.token in self.streamed
             town.coverage["join streamed"] += is_join
             town.coverage["trimmed head removed"] += (
@@ -107,8 +127,10 @@ class _Witness:
 
     def _entries(self, one: Slice) -> list[Entry]:
         """Read a slice, and check its index and its description. Raises: Corrupt, KeyError."""
-        stored = {key[-16:]: found for key, found in self._town.bucket.objects.items()}
-        data = memoryview(stored[f"{one.token:016x}"].data)[one.at : one.at + one.size_bytes]
+        objects = _Objects(self._town)
+        rows = {token: ArchiveObject(token, 0, 0, 0) for token, _ in one.uses}
+        read = SliceBytes(one, rows, lambda _: objects, "slice").read
+        data = memoryview(now(read(0, one.size_bytes)))
         entries: list[Entry] = []
         for block, part in stored_blocks(data, one):
             entries += (found := decode_block(part, block))

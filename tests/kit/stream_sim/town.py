@@ -46,6 +46,7 @@ class Town(World):
     def __init__(self, loop: SimLoop, seed: int, plan: Plan, trace: Trace | None) -> None:
         super().__init__(loop, seed, trace)
         self.plan = plan
+        self.bucket.links = plan.links
         self.witness = StreamWitness(self.bucket, self.runtime, self.fail, self.coverage)
         self.streams = MemoryNetwork(self.runtime)
         self.streams.delay_ms = plan.net_ms
