@@ -6,6 +6,7 @@ In modes file and quorum, the open segments lie elsewhere, and sealing copies th
 import asyncio
 import errno
 import random
+from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from unittest.mock import patch
@@ -26,6 +27,7 @@ MESSAGE_BYTES = 20_000
 SIZES = (
     "archive_object_bytes", "archive_slice_bytes", "archive_built_bytes", "archive_block_bytes",
     "archive_apart_bytes", "free_roll_bytes", "checkpoint_bytes", "tail_bytes",
+    "archive_link_bytes", "archive_link_round_bytes",
 )  # fmt: skip
 NOISE = random.Random(0).randbytes(MESSAGE_BYTES)
 PATIENCE_S = 5
@@ -36,6 +38,7 @@ class Disk(dict):
 
     def __init__(self, total_bytes):
         super().__init__()
+        self.links, self._names = 0, Counter()
         self.total_bytes, self.used_bytes, self.others_bytes, self.aside_bytes = (
             total_bytes,
             0,
@@ -52,11 +55,20 @@ class Disk(dict):
             raise wp.Unavailable(f"{key}: no space") from OSError(errno.ENOSPC, "no space")
         self.pop(key, None)
         self.used_bytes += len(stored.data)
+        self._names[stored.etag] += 1
         super().__setitem__(key, stored)
 
+    def setdefault(self, key, stored):
+        """A link takes no space."""
+        if key not in self:
+            self.links += 1
+            self._names[stored.etag] += 1
+        return super().setdefault(key, stored)
+
     def pop(self, key, default):
-        if key in self:
-            self.used_bytes -= len(self[key].data)
+        if stored := self.get(key):
+            self._names[stored.etag] -= 1
+            self.used_bytes -= 0 if self._names[stored.etag] else len(stored.data)
         return super().pop(key, default)
 
     def name_of(self, storage):
@@ -164,6 +176,7 @@ class Machine:
         for key, stored in stores.bucket.objects.items():
             self.disk[key] = stored
         stores.bucket.objects, self._stores = self.disk, stores
+        stores.bucket.links = True
 
     @asynccontextmanager
     async def serving(self, topics):

@@ -36,10 +36,33 @@ from woodpecker.streaming.node.upkeep.scheduler import Upkeep
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.tools.backup.copying import _Copier
 
+# A short disk links nothing, so these cases begin with an ample one.
+LINKED, AMPLE_BYTES = "itself, after linking", 5 * LEAST_DISK_BYTES
+
 
 @pytest.mark.parametrize("seed", in_ci([1], range(size(40, full=400))))
 def test_nothing_is_lost_and_nothing_stalls(seed):
     play(seed)
+
+
+@pytest.mark.slow
+def test_a_disk_with_linked_files_becomes_short_without_a_stall():
+    topics = [Topic(name, "size", 300 * MB, 20 * MB, partitions=2) for name in "ab"]
+    topics.append(Topic("kept", None, 0, 2 * MB))
+
+    async def main(machine):
+        async def work(_, client, __):
+            await without_stalls(topics, 20)
+            assert machine.disk.links
+            machine.disk.others_bytes = AMPLE_BYTES - LEAST_DISK_BYTES
+            await without_stalls(topics, 40)
+
+        await machine.until_killed(topics, work)
+        async with machine.serving(topics) as (_, client):
+            for one in topics:
+                await one.check(client)
+
+    run(Kind.FILE, 1, AMPLE_BYTES, main)
 
 
 def fill_and_remedy(remedy, filler, mode=Kind.FILE):
@@ -49,7 +72,11 @@ def fill_and_remedy(remedy, filler, mode=Kind.FILE):
     async def main(machine):
         async def work(_, client, producers):
             now = asyncio.get_running_loop().time
-            if filler == "another program":
+            if filler == LINKED:
+                await asyncio.sleep(25)
+                assert machine.disk.links
+                machine.disk.others_bytes = machine.disk.free_bytes - 500 * MB
+            elif filler == "another program":
                 await asyncio.sleep(15)
                 machine.disk.others_bytes = machine.disk.free_bytes
             elif filler == "a slower program":
@@ -73,7 +100,7 @@ def fill_and_remedy(remedy, filler, mode=Kind.FILE):
 
         await machine.until_killed(topics, work)
 
-    run(mode, 1, LEAST_DISK_BYTES // 2, main)
+    run(mode, 1, AMPLE_BYTES if filler == LINKED else LEAST_DISK_BYTES // 2, main)
 
 
 REMEDIES = [
@@ -81,11 +108,12 @@ REMEDIES = [
     for mode in (Kind.FILE, Kind.OBJECT, Kind.QUORUM)
     for filler in ("itself", "another program", "a slower program")
     for remedy in ("delete", "lower")
-]
+] + [(remedy, LINKED, Kind.FILE) for remedy in ("lower", "delete")]
 
 
 @pytest.mark.parametrize(
-    ("remedy", "filler", "mode"), in_ci([REMEDIES[0], REMEDIES[3], REMEDIES[5]], REMEDIES)
+    ("remedy", "filler", "mode"),
+    in_ci([REMEDIES[0], REMEDIES[3], REMEDIES[5], REMEDIES[-1]], REMEDIES),
 )
 def test_writes_resume_within_a_minute_of_a_remedy(remedy, filler, mode):
     fill_and_remedy(remedy, filler, mode)

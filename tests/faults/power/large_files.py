@@ -19,6 +19,7 @@ from woodpecker.log.storage.local_files import TEMP_PREFIX
 OBJECT_FLUSHES = 30
 # Rounds write objects of several megabytes, and joins stream larger ones.
 ARCHIVE = {
+    "archive_link_bytes": 0,
     "archive_interval_ms": 3_000,
     "archive_unjoined_slices": 0,
     "archive_built_bytes": 4 << 20,

@@ -4,7 +4,8 @@ import os
 from functools import partial
 
 from tests.faults.power.log_load import Logs
-from tests.faults.power.machine import on_a_machine
+from tests.faults.power.machine import SETTINGS, on_a_machine
+from tests.kit.linked_files import linked_files
 from tests.kit.rig.cluster import BUSY, QUICK, Cluster
 from tests.kit.rig.command import flag
 from tests.kit.rig.load import Load
@@ -20,6 +21,8 @@ CALM = QUICK | {
     "checkpoint_age_ms": 5_000,
     "sweep_interval_ms": 10_000,
 }
+# The load's larger messages are linked, and their files are released between the cuts.
+LINKING = {"archive_link_bytes": 500, "archive_link_round_bytes": 1, "archive_dead_age_ms": 6_000}
 GENTLE = {"rate": 1.5, "pace_s": 2.0, "open_s": 1.0}
 
 
@@ -41,14 +44,20 @@ def host(number):
     return Host(address=f"127.0.0.{number}", is_tied=True)
 
 
-async def cut_repeatedly(run, machine, cuts, loads, cluster=None):
-    """After every third cut, the power fails again during the recovery."""
+async def cut_repeatedly(run, machine, cuts, loads, cluster=None, aim=None):
+    """After every third cut, the power fails again during the recovery.
+
+    Args:
+        aim: is awaited before each cut.
+    """
     for number in range(cuts):
         for load in loads:
             await load.start()
         # Later rounds run longer, so that they also meet sealing, archiving and reused files.
         await run.sleep(0, min(6, 2 * number))
         await run.under_way()
+        if aim:
+            await aim()
         await machine.cut(flushes=run.rng.randint(1, 5))
         if number % 3 == 1 and cluster:
             await _cut_during_the_start(machine, cluster, run.rng.randint(1, 20))
@@ -90,9 +99,15 @@ async def power_log(run, machine, cuts, mode):
 
 @on_a_machine(CUTS)
 async def power_server(run, machine, cuts):
-    """Cut the power under a single server on a directory."""
-    server = await machine.server(machine.add_disk().path / "new/store").start()
-    await cut_repeatedly(run, machine, cuts, [load_on(run, server)], server)
+    """Cut the power under a single server on a directory, soon after it has linked a file."""
+    store = machine.add_disk().path / "new/store"
+    server = await machine.server(store, settings=SETTINGS | LINKING).start()
+
+    async def until_a_link():
+        old = linked_files(store)
+        await run.until(lambda: linked_files(store) - old, "a file is linked", poll_s=0.01)
+
+    await cut_repeatedly(run, machine, cuts, [load_on(run, server)], server, until_a_link)
     await server.command("channel", "verify", "orders")
 
 

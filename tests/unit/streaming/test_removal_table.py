@@ -13,6 +13,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from tests.kit.linked_files import add_ballast, link_in_memory
+from tests.tiers import in_ci
 from tests.unit.kafka.service_kit import a_service
 from tests.unit.kafka.share_kit import Sharer
 from tests.unit.streaming.replicas.kit import Rows
@@ -228,10 +230,20 @@ async def effect_of(removal, kind, channel, named):
         for number, remove in enumerate(REMOVERS.get(removal, ()))
     ],
 )
+@pytest.mark.parametrize("links", in_ci([False], [False, True]), ids=["new", "linked"])
 @on_virtual_time
-async def test_each_removal_treats_each_holder_as_the_table_says(removal, remove):
+async def test_each_removal_treats_each_holder_as_the_table_says(
+    removal, remove, links, monkeypatch
+):
+    if links:
+        link_in_memory(monkeypatch)
     async with a_world(is_mirror=removal is Removal.MIRROR) as world:
         channels = await held_channels(world, [NOBODY, *HolderKind])
+        if links:
+            await add_ballast(world.service.native)
+            await asyncio.sleep(150)
+            fold = world.service.node.leader_of(channels[NOBODY].pchannel).sequencer.fold
+            assert all(fold.archives[one.vcid].slices[0].links for one in channels.values())
         named = {kind: await remove(world, channel) for kind, channel in channels.items()}
         await asyncio.sleep(130 if removal is Removal.EXPIRY else 0)
         for _ in range(3 if removal in IN_BACKGROUND else 0):

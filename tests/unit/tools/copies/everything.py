@@ -5,6 +5,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 from tests.integration.access.access_kit import commit
+from tests.kit.linked_files import add_ballast
 from tests.unit.kafka import share_kit
 from tests.unit.kafka.consumer_kit import Consumer
 from tests.unit.kafka.service_kit import a_service, batch
@@ -60,6 +61,7 @@ async def fill(service):
     await _transactions(service)
     await _readers(service, wire)
     await _mirrors(service)
+    await add_ballast(native)
     await _split(service)
     await ask(service, requests.AddPchannels(count=1))
     # The archiver copies messages once they are a minute old.

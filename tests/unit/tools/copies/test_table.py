@@ -6,6 +6,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from tests.kit.linked_files import link_in_memory
+from tests.tiers import in_ci
 from tests.unit.kafka.service_kit import a_store, service_on
 from tests.unit.tools.backup.place_kit import Site, ignore
 from tests.unit.tools.copies import everything, rows
@@ -175,11 +177,15 @@ async def state_of(service):
 
 
 @pytest.mark.deep
+@pytest.mark.parametrize("links", in_ci([False], [False, True]), ids=["copied", "linked"])
 @pytest.mark.parametrize("way", WAYS)
 @on_virtual_time
-async def test_a_copy_keeps_what_the_table_says(way):
+async def test_a_copy_keeps_what_the_table_says(way, links, monkeypatch):
     column, make = WAYS[way]
+    if links:
+        link_in_memory(monkeypatch)
     async with a_store() as store, make(store) as (before, copy):
+        assert any(one.is_linked for one in before["Fold.archive_objects"].values()) == links
         assert not await lost_rows(column, before, copy)
         async with service_on(copy) as service:
             channel = await service.native.open_channel("b")
