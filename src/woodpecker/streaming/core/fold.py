@@ -574,8 +574,8 @@ class Fold:
             self.archive_objects.add_slices(extension.slices, new, tick)
             self._extend_archive(extension, tick)
         for replacement in record.replacements:
-            self.archive_objects.add_slices(replacement.slices, new, tick)
-            self.archive_objects.drop_slices(self.archives.replace(replacement), tick)
+            old = self.archives.replace(replacement)
+            self.archive_objects.replace_slices(old, replacement.slices, new, tick)
             self._drop_below_start(replacement.vcid, tick)
             if self.policies.of(replacement.vcid).compact:
                 self.changes.removal_end = self.next_seq + 1

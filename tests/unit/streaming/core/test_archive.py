@@ -6,6 +6,7 @@ from tests.unit.streaming.core.kit import Pchannel
 
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.column import decode_column, encode_column
+from woodpecker.streaming.core import erasure
 from woodpecker.streaming.core.archive import merging
 from woodpecker.streaming.core.archive import rules as archive
 from woodpecker.streaming.core.archive.records import (
@@ -91,6 +92,15 @@ def test_a_raised_start_drops_slices_and_an_object_goes_with_its_last_one():
     log.control(Delete(), vcid=1)
     assert not log.fold.archives
     assert not log.fold.archive_objects
+
+
+def test_a_compaction_that_keeps_a_slice_hides_no_dead_bytes_from_an_erasure():
+    log, (first, second) = two_slices()
+    trim = log.control(Trim(before=first.end_seq), vcid=1)
+    kept = Replacement(1, (second.location,), (structs.replace(second, tombstones_us=1),))
+    log.control(ChangeArchives(replacements=(kept,)))
+    assert log.fold.archive_objects[7] == ArchiveObject(7, 1, 0, 200, 100, trim.tick)
+    assert erasure.must_go(log.fold.archive_objects[7], trim.tick)
 
 
 def test_a_round_that_began_at_another_end_is_refused():

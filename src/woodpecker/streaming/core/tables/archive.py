@@ -1,6 +1,7 @@
 """The tables of the archive. They are empty below feature level 3. ``core/archive/rules.py`` has the rules."""
 
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
@@ -144,6 +145,21 @@ class ObjectTable(Table[int, ArchiveObject]):
             for token, size_bytes in slice_.uses:
                 self._count(self[token], -size_bytes, tick)
 
+    def replace_slices(
+        self,
+        old: Iterable[Slice],
+        slices: Iterable[Slice],
+        new: Mapping[int, ArchiveObject],
+        tick: int,
+    ) -> None:
+        """Do both at once. Counting kept bytes twice would reset their object's ``dead_tick``."""
+        more_bytes = Counter[int]()
+        for sign, side in (1, slices), (-1, old):
+            for token, size_bytes in chain.from_iterable(slice_.uses for slice_ in side):
+                more_bytes[token] += sign * size_bytes
+        for token, size_bytes in more_bytes.items():
+            self._count(self.get(token) or new[token], size_bytes, tick)
+
     def retaining_slices(self, archives: Iterable[Archive]) -> Steps[None]:
         """Keep the objects of one side of a split. The other side's slices stay live [C216]."""
         own: dict[int, int] = {}
@@ -184,8 +200,7 @@ class ObjectTable(Table[int, ArchiveObject]):
         if not live_bytes:
             self.remove(known.token)
             return
-        # A replacement that keeps its links counts them twice for a moment, which revives nothing.
-        has_dead = known.is_linked or live_bytes + known.others_bytes < known.size_bytes
+        has_dead = known.is_linked or live_bytes + known.others_bytes < known.size_bytes  # [C1751]
         dead_tick = (known.dead_tick or tick) if has_dead else 0
         self.put(structs.replace(known, live_bytes=live_bytes, dead_tick=dead_tick))
 
