@@ -452,6 +452,7 @@ def main() -> None:
     parser.add_argument("--snapshot-every", type=int, default=10_000, metavar="CHANGES")
     parser.add_argument("--snapshot-every-s", type=float, default=300, metavar="SECONDS")
     args = parser.parse_args()
+    bytes(30 << 20)  # once it has freed so much, glibc keeps a search's memory for the next one
     milvus_lite.db.Collection = OrderedCollection
     logging.getLogger("milvus_lite").addHandler(Watchdog(logging.WARNING))
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a script's "&" ignores it
