@@ -388,7 +388,6 @@ class MergePlanner:
     async def moves(self) -> list[Job]:
         """Return a job for each slice in an object that is worth rewriting, or releasing."""
         fold, settings = self._fold, self._leader.settings
-        self._leader.linked_files.close_passed()
         self._pace.start()
         has_channels = any(map(self.owns, self._listed))
         due, waiting = await self._due_objects() if has_channels else (set(), set())
