@@ -459,8 +459,8 @@ class MergePlanner:
 
     def _closed_objects(self) -> list[ArchiveObject]:
         """Leave out the linked files that only look dead because rounds are still adding to them."""
-        pending, objects = self._leader.archive.pending, self._fold.archive_objects.values()
-        return [obj for obj in objects if not (obj.is_linked and obj.token in pending)]
+        store, objects = self._leader.archive, self._fold.archive_objects.values()
+        return [obj for obj in objects if not (obj.is_linked and obj.token in store.pending)]
 
     def _to_release(self, aged: Sequence[ArchiveObject], now_us: int) -> set[int]:
         """Return the tokens of the aged files whose turn has come, now or in an earlier pass."""
