@@ -3,8 +3,6 @@
 from collections.abc import Sequence
 from dataclasses import field
 
-from msgspec import Struct
-
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
@@ -42,7 +40,8 @@ class MessageCounts:
     recent: int = 0
 
 
-class ReadPoint(Struct, frozen=True, kw_only=True):
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadPoint:
     """Whoever has seen all below this position and tick has seen all that was acknowledged before.
 
     ``read_bytes``: of the log, for consumers of the channel that were behind, since its owner began; ``own_bytes``: of
@@ -64,7 +63,7 @@ class ReadPoint(Struct, frozen=True, kw_only=True):
     erased_end: Position | None = None
     last_message_ms: int = 0  # when the last message arrived, even a removed one; 0 if none has
     # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
-    originals: dict[int, int] = {}
+    originals: dict[int, int] = field(default_factory=dict)
     cuts: Sequence[GrowthCut] = ()  # those before ``position``
     counts: MessageCounts | None = None  # only if they were asked for
     is_finished: bool = False  # it takes no more messages
