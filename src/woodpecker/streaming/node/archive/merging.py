@@ -223,7 +223,8 @@ class Merger:
     async def _build(self, jobs: Sequence[Job], pace: ArchivePace) -> list[Job]:
         store = self._leader.archive
         found = await store.read_many(one for job in jobs if not job.keeps_links for one in job.old)
-        found |= await store.read_stored(one for job in jobs if job.keeps_links for one in job.old)
+        if relinked := [one for job in jobs if job.keeps_links for one in job.old]:
+            found |= await store.read_stored(relinked)
         pace.start()
         sizes = [sum(map(weight_of, job.old)) for job in jobs]
         with ExitStack() as stack:
