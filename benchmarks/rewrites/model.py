@@ -287,6 +287,7 @@ class _Join:
     vcid: int
     old: tuple
     policy: Policy
+    is_release: bool = False
 
     async def run(self):
         self.log.rewrite_alone(self.vcid, self.old, "joins" if len(self.old) > 1 else "moves")
