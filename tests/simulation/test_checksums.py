@@ -39,10 +39,10 @@ def run_with_damage(monkeypatch, seed):
         town.gateway = gateway
         loop.call_later(town.plan.active_s, setattr, gateway, "damaged_share", 0)
 
-    def watching(store, changes, new):
+    def watching(store, changes, new, *files):
         names = tuple(name_of(one.stored) for one in new if one.stored is not None)
         recorded.extend(key for key in gateway.damaged if key.endswith(names))
-        record(store, changes, new)
+        record(store, changes, new, *files)
 
     with monkeypatch.context() as patch:
         patch.setattr(Town, "__init__", with_gateway)
