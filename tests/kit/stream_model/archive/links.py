@@ -123,7 +123,7 @@ Moves = Iterator[tuple[str, State]]
 
 def _slice(name: int) -> Slice:
     links = Links(1, 1, ((name, PAYLOAD_BYTES),))
-    return Slice(OWN, 0, PAYLOAD_BYTES + 1, *[0] * 11, links=links)
+    return Slice(OWN, 0, PAYLOAD_BYTES + 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, links=links)
 
 
 def _table(log: Log) -> ObjectTable:
