@@ -207,7 +207,7 @@ def test_a_retention_by_size_counts_the_linked_bytes(play):
     play(scenario, NO_AGING_S)
 
 
-def test_a_flipped_bit_costs_only_its_block_even_after_the_release(play):
+def test_a_flipped_bit_costs_only_its_batch_even_after_the_release(play):
     name = KAFKA
 
     async def scenario(channels):
@@ -222,11 +222,10 @@ def test_a_flipped_bit_costs_only_its_block_even_after_the_release(play):
         site = Site(channels.service.runtime, channels.store, None)
         with pytest.raises(wp.Corrupt, match=f"channel '{name}'.* damaged"):
             await site.back_up()
-        # A block ends with the batch that fills it, so this message is in the next one.
-        whole = 8
+        whole = 3  # the first message of the second batch
         for hours, named in ((0, key[-16:]), (24, "")):
             await channels.wait(0, hours)
-            with pytest.raises(wp.Corrupt, match=rf"{named}.* offsets 0 to 10 fail"):
+            with pytest.raises(wp.Corrupt, match=rf"{named}.* offsets 0 to 2 fail"):
                 await channels.verify(name)
             with pytest.raises(wp.Corrupt):
                 await channels.read(name, 0)

@@ -389,6 +389,12 @@ class Gauge(Name):
         ("pchannel",),
         "parts of the archive that are no longer needed, but share an object with live data",
     )
+    STREAM_ARCHIVE_UNRELEASED = (
+        "stream_archive_unreleased_bytes",
+        "bytes",
+        ("pchannel",),
+        "payloads that lie in linked files, and that an erasure would have to copy",
+    )
     STREAM_ARCHIVE_UNUSED = (
         "stream_archive_unused_bytes",
         "bytes",

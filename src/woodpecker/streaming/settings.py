@@ -79,6 +79,7 @@ class StreamSettings:
     archive_dead_age_ms: int = 86_400_000  # an object with older dead bytes is rewritten
     archive_link_bytes: int = 32 << 10  # on a disk, batches of this size are linked; 0: none
     archive_link_round_bytes: int = 4 * MIB  # a round with less of them copies them
+    archive_unreleased_bytes: int = 32 << 30  # of one log's linked files; an erasure copies them
     compaction_max_keys: int = 4_000_000  # a key map of this size takes 128 MiB
     free_interval_ms: int = 30_000  # between the steps that free space
     # The open segment is closed if this much waits to be freed, or if anything has waited so long.

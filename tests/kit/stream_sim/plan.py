@@ -290,6 +290,7 @@ def draw_links(seed: int, plan: Plan) -> None:
             archive_link_bytes=1,
             archive_link_round_bytes=1,
             archive_dead_age_ms=random.Random(f"stream links {seed}").choice((2_000, 6_000)),
+            archive_unreleased_bytes=2_000 if seed % 12 == 0 else DEFAULTS.archive_unreleased_bytes,
         )
 
 

@@ -152,8 +152,7 @@ class SliceWriter:
         link_bytes: batches with payloads of this size are noted in ``large``, unless it is 0.
 
     Attributes:
-        large: those batches, complete after ``finish``.
-        large_bytes: the size of their payloads so far.
+        large, large_bytes: those batches, and the size of their payloads.
         content_bytes: the size of the messages so far.
         size_bytes: the approximate size of the slice so far. It is 0 while the slice is empty.
     """
@@ -166,7 +165,6 @@ class SliceWriter:
         self.large: list[LargeRun] = []
         self.large_bytes = 0
         self._link_bytes = link_bytes if compression == NONE else 0
-        self._lengths: dict[int, list[int]] = {}  # of the large ones among ``_entries``
         self.content_bytes = 0
         self.size_bytes = 0
         self._block_bytes = block_bytes
@@ -182,14 +180,21 @@ class SliceWriter:
 
     def add(self, entry: Entry) -> bool:
         """Append an entry, which must not change afterwards. Return whether a block was encoded."""
-        if 0 < self._link_bytes <= entry.size_bytes and entry.kind != TRANSACTION:
-            self._note_if_large(entry)
+        is_long = 0 < self._link_bytes <= entry.size_bytes and entry.kind != TRANSACTION
+        # A large batch gets a block of its own, so that damage to its file costs no other batch.
+        lengths = self._lengths_if_large(entry) if is_long else None
+        if lengths and self._entries:
+            self._cut_block()
         self._entries.append(entry)
         self.content_bytes += entry.size_bytes
         self.size_bytes += entry.size_bytes + _OVERHEAD_BYTES + 2 * len(entry.payloads)
-        is_full = self.size_bytes - self._stored_bytes >= self._block_bytes
+        if lengths:
+            # Its first payload follows the index, and the beginning of the block.
+            self.large.append(LargeRun(len(self._parts) + 2, entry.seq, lengths))
+            self.large_bytes += sum(lengths)
+        is_full = bool(lengths) or self.size_bytes - self._stored_bytes >= self._block_bytes
         if is_full:
-            self._cut_block()
+            self._cut_block(is_large=bool(lengths))
         return is_full
 
     def finish(self, token: int, at: int) -> tuple[Slice, list[bytes]]:
@@ -220,30 +225,18 @@ class SliceWriter:
         )
         return stored, parts
 
-    def _note_if_large(self, entry: Entry) -> None:
+    def _lengths_if_large(self, entry: Entry) -> list[int] | None:
         size_bytes = sum(lengths := [*map(len, entry.payloads)])
         # Readers would have to put many small payloads back one by one.
         least_bytes = len(lengths) * min(SHARED_PAYLOAD_BYTES, self._link_bytes)
-        if size_bytes >= max(self._link_bytes, least_bytes):
-            self._lengths[len(self._entries)] = lengths
-            self.large_bytes += size_bytes
+        return lengths if size_bytes >= max(self._link_bytes, least_bytes) else None
 
-    def _locate_large(self, entries: Sequence[Entry]) -> None:
-        part = len(self._parts) + 2  # after the index, and what precedes the first payload
-        for number, entry in enumerate(entries):
-            if lengths := self._lengths.pop(number, None):
-                self.large.append(LargeRun(part, entry.seq, lengths))
-            part += 2 * len(entry.payloads)
-
-    def _cut_block(self) -> None:
+    def _cut_block(self, *, is_large: bool = False) -> None:
         entries, self._entries = self._entries, []
         if not self._index:
             self._first = entries[0].offset, entries[0].seq, entries[0].tick
         payloads = sum(map(len, map(_PAYLOADS, entries)))
-        is_large = self.size_bytes - self._stored_bytes >= payloads * SHARED_PAYLOAD_BYTES
-        if self._lengths:
-            is_large = True
-            self._locate_large(entries)
+        is_large |= self.size_bytes - self._stored_bytes >= payloads * SHARED_PAYLOAD_BYTES
         if is_large and self._compression == NONE:
             parts, compression = _parts_of(entries), NONE
             raw_bytes = size_bytes = sum(map(len, parts))

@@ -54,7 +54,7 @@ class Store(dict):
 
     def write(self, token, first=0):
         """Store a slice with links, and return it with the bytes that it would have without."""
-        linked, plain = SliceWriter(7, 150, link_bytes=LINK_BYTES), SliceWriter(7, 150)
+        linked, plain = (SliceWriter(7, 150, link_bytes=LINK_BYTES) for _ in range(2))
         payloads = {}
         for entry in entries_from(first):
             linked.add(entry), plain.add(entry)

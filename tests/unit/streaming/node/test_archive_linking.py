@@ -19,6 +19,7 @@ from tests.unit.streaming.node.test_archive_rounds import OTHER, QUICK, archived
 from woodpecker.errors import Corrupt
 from woodpecker.log.storage.memory import MemoryObjectStore
 from woodpecker.observability.names import Counter
+from woodpecker.streaming.core.archive import linking
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import Delete
@@ -258,3 +259,34 @@ async def test_a_flipped_bit_in_a_file_costs_one_block_and_verify_names_it():
             await verified(cluster, member)
         await cut_at(member, 6, entries)
         assert (await verified(cluster, member)).slices == 1
+
+
+@on_virtual_time
+async def test_a_log_releases_its_oldest_files_so_that_an_erasure_has_little_to_copy(counted):
+    file_bytes = 12 * MESSAGE_BYTES
+    async with linking_log(archive_unreleased_bytes=3 * file_bytes) as (_, member, producing):
+        seen = []
+        for number in range(5):
+            await fill(member, producing, first=12 * number)
+            seen += [file.token for file in files_of(member) if file.token not in seen]
+            await until(lambda: len(files_of(member)) <= 2)
+        assert [file.token for file in files_of(member)] == seen[3:]
+        assert counted[Counter.STREAM_ARCHIVE_LATE_COPIED] == 3 * file_bytes
+        member.leader.archive.figures.count(0)
+        assert member.leader.archive.figures.unreleased_bytes == 2 * file_bytes
+        assert await archived(member) == expected(60)
+
+
+@on_virtual_time
+async def test_a_log_at_its_bound_copies_until_it_has_released_enough(monkeypatch, counted):
+    async with linking_log(archive_unreleased_bytes=12 * MESSAGE_BYTES) as (_, member, producing):
+        with monkeypatch.context() as releases_are_behind:
+            releases_are_behind.setattr(linking, "surplus_files", lambda *_: [])
+            await fill(member, producing)
+            first = files_of(member)
+            await fill(member, producing, first=12)
+            assert files_of(member) == first != []
+        await until(lambda: not files_of(member))
+        await fill(member, producing, batches=2, first=24)
+        assert counted[Counter.STREAM_ARCHIVE_LINKED] == (12 + 6) * MESSAGE_BYTES
+        assert await archived(member) == expected(30)

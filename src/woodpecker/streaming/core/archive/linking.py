@@ -4,6 +4,8 @@
   found in it with its lengths. It stays pending for as long as a round may name it again.
 - [C1751] A linked file counts as having dead bytes from its first record on, because nothing lists
   what else its segment held. So it is released within the time for dead bytes, and by any erasure.
+- [C1752] A log keeps no more in linked files than an erasure can copy in its time. It releases the
+  oldest ones before it reaches that bound, and links nothing while it is there.
 
 Releasing a file means copying the slices that use it. That is the only time at which their payloads
 are written again, so adjacent slices are joined on the way.
@@ -25,6 +27,7 @@ ROUND_FILES, MERGED_FILES = 16, 64
 FILL_PATIENCE, SEAL_PATIENCE, LOOK = 1 / 12, 1 / 3, 1 / 600
 # Files are released between this part of ``archive_dead_age_ms`` and ``merging.DEAD_PATIENCE``.
 EARLIEST_RELEASE = 5 / 8
+KEPT_SHARE = 3 / 4  # of ``archive_unreleased_bytes``; the rest is room for the next rounds
 
 
 def may_link(fold: Fold, settings: StreamSettings, *, is_partial: bool, is_short: bool) -> bool:
@@ -35,7 +38,8 @@ def may_link(fold: Fold, settings: StreamSettings, *, is_partial: bool, is_short
         is_short: the disk frees space in small steps, and may have no room for a late copy.
     """
     is_wanted = settings.archive_link_bytes > 0 and fold.features >= LINKED_FILES
-    return is_wanted and not (is_partial or is_short)
+    is_full = fold.archive_objects.linked_bytes >= settings.archive_unreleased_bytes
+    return is_wanted and not (is_partial or is_short or is_full)
 
 
 def link_bytes_of(fold: Fold, vcid: int, settings: StreamSettings) -> int:
@@ -67,7 +71,7 @@ def keeps_links(slices: Sequence[Slice], due: Container[int] = ()) -> bool:
 
 
 def is_mostly_live(stored: ArchiveObject) -> bool:
-    """Return whether an object is a linked file that only its age or an erasure would release."""
+    """Return whether an object is a linked file that its dead bytes alone would not release yet."""
     return stored.is_linked and 2 * stored.used_bytes > stored.size_bytes
 
 
@@ -104,6 +108,19 @@ def aged_files(
     while chosen < len(oldest) and (spare_bytes := spare_bytes - oldest[chosen].live_bytes) >= 0:
         chosen += 1
     return oldest[: max(chosen, overdue)]
+
+
+def surplus_files(files: Sequence[ArchiveObject], settings: StreamSettings) -> list[ArchiveObject]:
+    """Choose the oldest files, without which the others are well below their bound [C1752]."""
+    surplus_bytes = sum(stored.live_bytes for stored in files)
+    surplus_bytes -= int(KEPT_SHARE * settings.archive_unreleased_bytes)
+    chosen = []
+    for stored in sorted(files, key=attrgetter("dead_tick")):
+        if surplus_bytes <= 0:
+            break
+        chosen.append(stored)
+        surplus_bytes -= stored.live_bytes
+    return chosen
 
 
 def release_groups(

@@ -94,16 +94,17 @@ class ObjectTable(Table[int, ArchiveObject]):
 
     Attributes:
         live_bytes: the size of the listed slices.
+        linked_bytes: the part of them that lies in linked files.
         stored_bytes: the size of the objects. One that several logs use is divided among them.
         on_drop: is called with each object that leaves the table. A copy does not inherit it.
     """
 
     # As slots, these are not stored in checkpoints.
-    __slots__ = ("live_bytes", "on_drop", "stored_bytes")
+    __slots__ = ("linked_bytes", "live_bytes", "on_drop", "stored_bytes")
 
     def __init__(self) -> None:
         super().__init__()
-        self.live_bytes = self.stored_bytes = 0
+        self.live_bytes = self.linked_bytes = self.stored_bytes = 0
         self.on_drop: Callable[[ArchiveObject], None] | None = None
 
     def copy(self) -> Self:
@@ -111,22 +112,20 @@ class ObjectTable(Table[int, ArchiveObject]):
         made = type(self)()
         made.update(self)
         made.live_bytes, made.stored_bytes = self.live_bytes, self.stored_bytes
+        made.linked_bytes = self.linked_bytes
         return made
 
     def put(self, row: ArchiveObject) -> None:
         """Add or replace a row."""
         if (old := self.get(row.token)) is not None:
-            self.live_bytes -= old.live_bytes
-            self.stored_bytes -= _share_of(old)
+            self._add_up(old, -1)
         self[row.token] = row
-        self.live_bytes += row.live_bytes
-        self.stored_bytes += _share_of(row)
+        self._add_up(row, 1)
 
     def remove(self, key: int) -> ArchiveObject:
         """Remove a row, report it and return it."""
         old = self.pop(key)
-        self.live_bytes -= old.live_bytes
-        self.stored_bytes -= _share_of(old)
+        self._add_up(old, -1)
         if self.on_drop is not None:
             self.on_drop(old)
         return old
@@ -194,6 +193,12 @@ class ObjectTable(Table[int, ArchiveObject]):
         for token, others_bytes in others:
             if (known := self.get(token)) and others_bytes < known.others_bytes:
                 self._count(structs.replace(known, others_bytes=others_bytes), 0, tick)
+
+    def _add_up(self, row: ArchiveObject, sign: int) -> None:
+        self.live_bytes += sign * row.live_bytes
+        self.stored_bytes += sign * _share_of(row)
+        if row.is_linked:
+            self.linked_bytes += sign * row.live_bytes
 
     def _count(self, known: ArchiveObject, more_bytes: int, tick: int) -> None:
         live_bytes = known.live_bytes + more_bytes

@@ -32,6 +32,7 @@ class ArchiveFigures:
             use after a split is divided among them.
         dead_bytes: the part of them that no slice uses any more.
         unused_bytes: the size of the objects that await deletion.
+        unreleased_bytes: what the slices use of linked files.
         linked_ends: the end of each segment that this leader has linked, until it is trimmed.
         slices: the number of slices that the fold lists.
         backlog_bytes: the size of the messages that are not copied yet, including young ones.
@@ -58,7 +59,7 @@ class ArchiveFigures:
         self.slowed_topics: Sequence[str] = ()
         self.slowed_by_disk = False
         self.stored_bytes = self.dead_bytes = self.backlog_bytes = self.damaged_slices = 0
-        self.slices = self.unused_bytes = 0
+        self.slices = self.unused_bytes = self.unreleased_bytes = 0
         self.linked_ends: set[int] = set()
         self._damaged = damaged
         self._fold = fold
@@ -138,4 +139,5 @@ class ArchiveFigures:
         self.slices = fold.archives.count_slices()
         self.stored_bytes = fold.archive_objects.stored_bytes
         self.dead_bytes = self.stored_bytes - fold.archive_objects.live_bytes
+        self.unreleased_bytes = fold.archive_objects.linked_bytes
         self.backlog_bytes = uncopied_bytes(fold) if is_archived(fold) else 0

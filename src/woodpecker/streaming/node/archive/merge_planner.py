@@ -441,13 +441,12 @@ class MergePlanner:
             del joined[token]
         if self._leader.disk.room.is_short:
             return await self._due_on_short_disk(), set()
-        objects, ticks, aged = self._closed_objects(), dict[int, int](), list[ArchiveObject]()
+        objects, ticks, files = self._closed_objects(), dict[int, int](), list[ArchiveObject]()
         for first in range(0, len(objects), STEP_SLICES):
             some = objects[first : first + STEP_SLICES]
             for obj in some:
                 if linking.is_mostly_live(obj):
-                    if linking.is_aged(obj, now_us, settings):
-                        aged.append(obj)
+                    files.append(obj)
                 elif obj.dead_tick and is_worth_rewriting(obj, now_us, settings, joined[obj.token]):
                     due.append(obj)
                     ticks[obj.token] = self._due_ticks.get(obj.token) or self._due_tick(obj, now_us)
@@ -455,25 +454,25 @@ class MergePlanner:
         self._due_ticks = ticks
         since = zip(due, ticks.values(), strict=True)
         waiting = waiting_objects(self._fold, since, now_us, settings)
-        return ticks.keys() | self._to_release(aged, now_us), waiting
+        return ticks.keys() | self._to_release(files, now_us), waiting
 
     def _closed_objects(self) -> list[ArchiveObject]:
         """Leave out the linked files that only look dead because rounds are still adding to them."""
         store, objects = self._leader.archive, self._fold.archive_objects.values()
         return [obj for obj in objects if not (obj.is_linked and obj.token in store.pending)]
 
-    def _to_release(self, aged: Sequence[ArchiveObject], now_us: int) -> set[int]:
-        """Return the tokens of the aged files whose turn has come, now or in an earlier pass."""
+    def _to_release(self, files: Sequence[ArchiveObject], now_us: int) -> set[int]:
+        """Return the tokens of the linked files whose turn has come, now or in an earlier pass."""
+        settings = self._leader.settings
+        aged = [obj for obj in files if linking.is_aged(obj, now_us, settings)]
         self._releasing.intersection_update(obj.token for obj in aged)
         others = [obj for obj in aged if obj.token not in self._releasing]
         rested_us = now_us - self._released_us
-        chosen = linking.aged_files(
-            others, now_us, rested_us, self.since_tick, self._leader.settings
-        )
+        chosen = linking.aged_files(others, now_us, rested_us, self.since_tick, settings)
         if chosen or not others:
             self._released_us = now_us
         self._releasing.update(obj.token for obj in chosen)
-        return self._releasing
+        return self._releasing.union(obj.token for obj in linking.surplus_files(files, settings))
 
     def _due_tick(self, stored: ArchiveObject, now_us: int) -> int:
         # An earlier leader may have waited already, and takeovers must not prolong that.

@@ -227,6 +227,7 @@ class Counts:
             (Gauge.STREAM_ARCHIVE_UNSETTLED, figures and figures.unsettled_slices),
             (Gauge.STREAM_ARCHIVE_OLD, figures and figures.old_slices),
             (Gauge.STREAM_ARCHIVE_DEAD, figures and figures.dead_bytes),
+            (Gauge.STREAM_ARCHIVE_UNRELEASED, figures and figures.unreleased_bytes),
             (Gauge.STREAM_ARCHIVE_UNUSED, figures and figures.unused_bytes),
             (Gauge.STREAM_ARCHIVE_BACKLOG, figures and figures.backlog_bytes),
             (Gauge.STREAM_ARCHIVE_LAG, figures and figures.lag_ms),
