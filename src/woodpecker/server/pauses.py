@@ -11,7 +11,9 @@ from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Histogram
 
 PROBE_MS = 100.0
-YOUNG_MS = 250.0
+YOUNG_MS, YOUNG_MOST_MS = 250.0, 2_000.0
+# A young collection of this length is worth putting off, unless it then grows by this factor.
+YOUNG_COSTLY_MS, YOUNG_GROWTH = 5.0, 1.5
 # A full collection follows after this many times the duration of the last, within these bounds.
 FULL_FACTOR = 10_000
 FULL_LEAST_MS, FULL_MOST_MS = 120_000.0, 3_600_000.0
@@ -46,6 +48,24 @@ class LargeHeap:
         return True
 
 
+class YoungPace:
+    """Spaces young collections further apart for as long as that does not make them longer.
+
+    With thousands of requests in flight, each collection visits those, however soon it comes.
+    """
+
+    def __init__(self) -> None:
+        self._interval_ms, self._usual_ms = YOUNG_MS, 0.0
+
+    def interval_after(self, took_ms: float) -> float:
+        """Return the time until the next collection, given how long the last one took."""
+        if self._interval_ms == YOUNG_MS:
+            self._usual_ms = took_ms
+        is_flat = YOUNG_COSTLY_MS <= took_ms <= YOUNG_GROWTH * self._usual_ms
+        self._interval_ms = min(2 * self._interval_ms, YOUNG_MOST_MS) if is_flat else YOUNG_MS
+        return self._interval_ms
+
+
 async def collect_garbage(runtime: Runtime) -> None:
     """Collect reference cycles by the clock, until cancelled.
 
@@ -55,6 +75,7 @@ async def collect_garbage(runtime: Runtime) -> None:
     """
     full_due_ms = runtime.monotonic_ms() + FULL_LEAST_MS
     early_due_ms: float | None = None
+    young, young_due_ms = YoungPace(), 0.0
     # A server has just collected what its start left behind.
     GARBAGE.size_bytes = 0
     trim_heap, heap = heap_trimmer(available_bytes()), LargeHeap(sys.getallocatedblocks())
@@ -71,7 +92,9 @@ async def collect_garbage(runtime: Runtime) -> None:
             gc.collect()
             gc.freeze()
         elif begun_ms < full_due_ms:
-            gc.collect(1)
+            if begun_ms >= young_due_ms:
+                gc.collect(1)
+                young_due_ms = begun_ms + young.interval_after(runtime.monotonic_ms() - begun_ms)
         elif not heap.is_worth_collecting(sys.getallocatedblocks()):
             full_due_ms = begun_ms + FULL_LEAST_MS
         else:

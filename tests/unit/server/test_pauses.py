@@ -76,3 +76,19 @@ def test_the_growth_of_a_large_heap_counts_from_its_smallest_size():
     sizes = [0.9, 4, 5, 2, 2.9, 3, 3, 4.4, 4.5, 0.5]
     collected = [size for size in sizes if heap.is_worth_collecting(int(size * large))]
     assert collected == [0.9, 3, 4.5, 0.5]
+
+
+@pytest.mark.parametrize(
+    ("took_ms", "intervals_ms"),
+    [
+        (lambda _: 1, [250] * 5),
+        (lambda _: 30, [500, 1000, 2000, 2000, 2000]),
+        (lambda interval_ms: interval_ms / 10, [500, 250, 500, 250, 500]),
+    ],
+    ids=["cheap", "requests in flight", "objects that stay"],
+)
+def test_young_collections_are_put_off_only_while_they_do_not_get_longer(took_ms, intervals_ms):
+    pace, found = pauses.YoungPace(), [pauses.YOUNG_MS]
+    for _ in intervals_ms:
+        found.append(pace.interval_after(took_ms(found[-1])))
+    assert found[1:] == intervals_ms
