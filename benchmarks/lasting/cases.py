@@ -14,6 +14,7 @@ BULK = (
 )  # fmt: skip
 READS = ("one_partition_mb_s", "one_partition_cpu_s_per_gb", "all_partitions_mb_s", "slices")
 PAUSE = ("mb_s", "followed_mb_s", "behind_mb", "whole_returned_s", "whole_mb_s", "quiet_p99_ms")
+COMMITS = ("commits_s", "p50_ms", "p99_ms", "cores", "client_cores", "warm_up_s")
 FLEET = ("acked_s", "slowest_s", "p50_ms", "p99_ms", "light_p99_ms", "cores", "memory_mb")
 FAILOVER = ("whole_worst_p99_ms", "whole_recovered_s", "whole_p50_ms", "whole_memory_mb")
 
@@ -80,8 +81,14 @@ CASES = {
     "steady-shards-bucket": Case(replace(ROWS, mb_s=60), 24),
     # A release that joins all slices has joined most of these by the time they are read.
     "catch-up": Case(STEADY, 30, read_s=3, settings="archive_slice_bytes=32000000", shown=READS),
+    "catch-up-disk": Case(STEADY, 24, is_on_disk=True, read_s=4, shown=READS),
+    # Nothing expires, and the bound is small, so the last third runs beside the late copy.
+    "late-copy-disk": Case(
+        FLOOD, 90, is_on_disk=True, settings="archive_unreleased_bytes=2000000000"
+    ),
     "pause-disk": Case(ROWS, 180, **PAUSED),
     "pause-kafka-disk": Case(FLOOD, 180, **PAUSED),
+    "commits": Case(LOADS["commits"], 15, kafka_warm_up_s=KAFKA_WARM_UP_S, shown=COMMITS),
     "ordinary": Case(replace(FLEETS["ordinary"], every_s=5), 15, shown=FLEET),
     "overload": Case(replace(FLEETS["overload"], every_s=5), 30, shown=FLEET),
     "crowd": Case(FLEETS["crowd"], 120, is_on_disk=True, shown=FLEET),

@@ -20,7 +20,7 @@ from woodpecker.streaming.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.streaming.core.archive.rules import needed_from
 from woodpecker.streaming.settings import DEFAULTS
 
-LARGE_BYTES, SMALL_BYTES = 40_000, 300
+LARGE_BYTES, LINK_BYTES, SMALL_BYTES = 40_000, 32 << 10, 300
 NATIVE, KAFKA, SMALL = NAMES = "native", "kafka", "small"
 _TIMES = (
     "archive_interval_ms", "archive_min_age_ms", "checkpoint_age_ms", "free_interval_ms",
@@ -31,7 +31,7 @@ _TIMES = (
 def faster(times, **settings):
     """Return the settings of a service whose background work runs so many times as often."""
     shortened = {name: getattr(DEFAULTS, name) // times for name in _TIMES}
-    return replace(standalone.SETTINGS, **shortened, **settings)
+    return replace(standalone.SETTINGS, **shortened, archive_link_bytes=LINK_BYTES, **settings)
 
 
 class Sent(NamedTuple):

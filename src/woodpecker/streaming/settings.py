@@ -77,7 +77,7 @@ class StreamSettings:
     # Channels with the same retention get an object of their own if they have this much.
     archive_apart_bytes: int = 4 * MIB
     archive_dead_age_ms: int = 86_400_000  # an object with older dead bytes is rewritten
-    archive_link_bytes: int = 32 << 10  # on a disk, batches of this size are linked; 0: none
+    archive_link_bytes: int = 256 << 10  # on a disk, batches of this size are linked; 0: none
     archive_link_round_bytes: int = 4 * MIB  # a round with less of them copies them
     archive_unreleased_bytes: int = 32 << 30  # of one log's linked files; an erasure copies them
     compaction_max_keys: int = 4_000_000  # a key map of this size takes 128 MiB

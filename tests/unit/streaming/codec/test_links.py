@@ -89,6 +89,15 @@ async def test_any_range_has_the_bytes_of_the_plain_slice(small_bytes, monkeypat
             assert await read(start, length) == whole[start : start + length], (start, length)
 
 
+def test_any_range_of_scattered_parts_has_the_bytes_of_their_join():
+    parts = [b"", b"abc", memoryview(b"d"), b"", b"", b"efgh", b""]
+    scattered, whole = resolving.Scattered(parts), b"".join(parts)
+    assert len(scattered) == len(whole)
+    for start in range(len(whole)):
+        for end in range(start + 1, len(whole) + 3):
+            assert b"".join(scattered.cut(start, end)) == whole[start:end], (start, end)
+
+
 @on_virtual_time
 async def test_joined_slices_keep_their_links():
     store, joiner, plain = Store(), LinkJoiner(), SliceWriter(7, 150)

@@ -1,7 +1,9 @@
 """Reads the bytes of a slice from wherever they lie. Every reader of slices goes through here."""
 
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from itertools import accumulate
 from mmap import mmap
 from typing import Protocol, cast
 
@@ -34,6 +36,28 @@ class Objects(Protocol):
         """Return ascending ranges of an object."""
 
 
+class Scattered:
+    """A range of a slice in the parts in which it was read, so that a reader copies each byte once."""
+
+    __slots__ = ("_bounds", "parts")
+
+    def __init__(self, parts: Sequence[Buffer]) -> None:
+        self.parts, self._bounds = parts, [*accumulate(map(len, parts), initial=0)]
+
+    def __len__(self) -> int:
+        return self._bounds[-1]
+
+    def cut(self, start: int, end: int) -> list[Buffer]:
+        """Return the parts between two positions, of which the second may lie beyond its end."""
+        bounds = self._bounds
+        first, last = bisect_right(bounds, start) - 1, bisect_left(bounds, min(end, bounds[-1]))
+        parts = list(self.parts[first:last])
+        if parts:
+            parts[-1] = memoryview(parts[-1])[: end - bounds[last - 1]]
+            parts[0] = memoryview(parts[0])[start - bounds[first] :]
+        return parts
+
+
 class SliceBytes:
     """Reads one slice. Its methods count from the slice's first byte.
 
@@ -62,12 +86,16 @@ class SliceBytes:
 
     async def read(self, start: int, length: int) -> Buffer:
         """Return a range of the slice with its linked payloads in place. The caller checks it."""
+        return joined(await self.read_parts(start, length))
+
+    async def read_parts(self, start: int, length: int) -> Sequence[Buffer]:
+        """Do the same as ``read``, but leave it to the caller to join the bytes."""
         of, links = self._of, self._of.links
         end = min(start + length, of.size_bytes)
         if links is None:
-            return await self.read_stored(start, end - start)
+            return (await self.read_stored(start, end - start),)
         if end <= of.index_bytes:
-            return await self.read_stored(links.map_bytes + start, end - start)
+            return (await self.read_stored(links.map_bytes + start, end - start),)
         is_small = links.stored_bytes <= SMALL_BYTES
         stored = await self.read_stored(0, links.stored_bytes if is_small else links.map_bytes)
         link_map = LinkMap(stored, of, where=self._where)
@@ -84,7 +112,7 @@ class SliceBytes:
                 parts += piece.filled(found[piece.token, piece.start, piece.length])
             else:
                 parts.append(piece)
-        return _joined(parts, end - start)
+        return parts
 
     async def read_stored(self, start: int, length: int) -> Buffer:
         """Return a range of what the slice's own object has of it."""
@@ -109,9 +137,11 @@ class SliceBytes:
         return found
 
 
-def _joined(parts: Sequence[Buffer], size_bytes: int) -> Buffer:
+def joined(parts: Sequence[Buffer]) -> Buffer:
     """Join in a pooled buffer if it is large, because fresh memory costs more than the copy."""
-    if size_bytes < SMALL_BYTES:
+    if len(parts) == 1:
+        return parts[0]
+    if (size_bytes := sum(map(len, parts))) < SMALL_BYTES:
         return b"".join(parts)
     data = BUFFERS.take(size_bytes)
     mapping = cast("mmap", data.obj)

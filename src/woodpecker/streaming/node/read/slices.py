@@ -34,6 +34,7 @@ from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.message_columns import StoredPayloads
+from woodpecker.streaming.node.archive.resolving import Scattered, joined
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.read.indexes import ROW_BYTES, IndexCache, Rows, rows_for
 from woodpecker.streaming.node.read.sharing import LARGE_BYTES, SharedLists
@@ -83,7 +84,7 @@ class Block(Struct, frozen=True):
 class _Load:
     """One request, which all streams that need its range share."""
 
-    task: asyncio.Task[Buffer]
+    task: asyncio.Task[Scattered]
     users: int = 0
     is_missed: bool = False  # somebody needed it before it had arrived
     is_reported: bool = False  # somebody got its error, so the next reader tries again
@@ -344,7 +345,7 @@ class Slices:
                 needed = of, 0, of.index_bytes
                 ahead = stream.ranges if stream.rows and stream.rows.of == of else []
                 self._hold(stream, [needed, *(span for span in ahead if span != needed)])
-                data = await self._arrived(stream, needed, waits=waits)
+                data = joined((await self._arrived(stream, needed, waits=waits)).parts)
         index = decode_index(data, of, where=self._store.where(of))
         rows = rows_for(stream.wanted, of, index, stream.until)
         if len(rows.blocks) < len(index):
@@ -381,16 +382,16 @@ class Slices:
         waits: bool,
     ) -> Buffer:
         """Return bytes of a slice, and request the chunks that follow them."""
-        of, end, needed, parts = slices[number], start + length, 1, []
+        of, end, needed, parts = slices[number], start + length, 1, list[Buffer]()
         if not stream.stays_in_range(of, start, end):
             needed = self._plan(stream, slices, number, start, end)
         for span in stream.ranges[:needed]:
-            data = memoryview(await self._arrived(stream, span, waits=waits))
+            data = await self._arrived(stream, span, waits=waits)
             # A page may begin before the slice.
             begin = span[0].at + span[1] - of.at
-            parts.append(data[start - begin : end - begin])
+            parts += data.cut(start - begin, end - begin)
             start = begin + len(data)
-        return parts[0] if needed == 1 else b"".join(parts)
+        return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def _plan(
         self, stream: _Stream, slices: Sequence[Slice], number: int, start: int, end: int
@@ -459,7 +460,7 @@ class Slices:
         is_useful = len(self._by_vcid) > MANY_CHANNELS and 2 * self.size_bytes < self._limit_bytes
         return page if is_useful or page in self._loads else chunk
 
-    async def _arrived(self, stream: _Stream, wanted: _Range, *, waits: bool) -> Buffer:
+    async def _arrived(self, stream: _Stream, wanted: _Range, *, waits: bool) -> Scattered:
         """Return a range that the stream holds. Having to wait for it doubles the window."""
         load = self._loads[wanted]
         if load.is_reported:
@@ -501,10 +502,10 @@ class Slices:
         stream.ranges = held
         self._account(by_bytes)
 
-    def _request(self, wanted: _Range) -> asyncio.Task[Buffer]:
-        async def read() -> Buffer:
+    def _request(self, wanted: _Range) -> asyncio.Task[Scattered]:
+        async def read() -> Scattered:
             async with self._turns:
-                return await self._store.read(*wanted)
+                return Scattered(await self._store.read_parts(*wanted))
 
         task = self._scope.task(read(), "read a slice")
         task.add_done_callback(mark_error_seen)  # nobody may ever need a range that was read ahead
