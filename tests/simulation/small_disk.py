@@ -9,6 +9,7 @@ import random
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from unittest.mock import patch
 
 from tests.kit.sim.stores import run_on_stores
@@ -23,6 +24,8 @@ from woodpecker.testing.sim.loop import Process
 SCALE = 128
 MB = 1_000_000 // SCALE
 LEAST_DISK_BYTES = 2000 * MB
+AMPLE_BYTES = 5 * LEAST_DISK_BYTES
+SEGMENT_BYTES = (256 << 20) // SCALE
 MESSAGE_BYTES = 20_000
 SIZES = (
     "archive_object_bytes", "archive_slice_bytes", "archive_built_bytes", "archive_block_bytes",
@@ -183,9 +186,9 @@ class Machine:
         """Yield the store and a client, once the topics exist."""
         async with self._stores.connect() as store:
             store.environment.disks = self.disk
+            # A later change would not reach the first segment, which could then take the whole disk.
+            store.create_log = partial(store.create_log, segment_max_bytes=SEGMENT_BYTES)
             async with Standalone(store) as service, service.connect(timeout_s=3600) as client:
-                for name in await store.list_logs():
-                    await (await store.open_log(name)).alter(segment_max_bytes=(256 << 20) // SCALE)
                 for one in topics:
                     await client.create_channel(one.name, exist_ok=True, **one.options)
                 yield store, client
@@ -231,6 +234,20 @@ async def without_stalls(topics, seconds):
             last_s = max(began_s, next(reversed(one.acked.values()), 0))
             waited_s = max(now() - last_s - MESSAGE_BYTES / one.bytes_s, one.longest_s)
             assert waited_s <= PATIENCE_S, f"{one.name} stalled for {waited_s:.0f} s"
+
+
+async def until_resumed(client, remedy, kept):
+    """Give up the messages of topic "a", and check that another is soon written again, and whole."""
+    now = asyncio.get_running_loop().time
+    began_s, before = now(), len(kept.acked)
+    if remedy == "delete":
+        await client.delete_channel("a")
+    else:
+        await client.alter_channel("a", retention_bytes=10 * MB)
+    while len(kept.acked) < before + 20:
+        assert now() < began_s + 60, "writes did not resume"
+        await asyncio.sleep(1)
+    await kept.check(client)
 
 
 def play(seed):

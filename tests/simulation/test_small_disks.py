@@ -7,12 +7,14 @@ from functools import partial
 import pytest
 from msgspec import structs
 from tests.simulation.small_disk import (
+    AMPLE_BYTES,
     LEAST_DISK_BYTES,
     MB,
     Topic,
     payload_of,
     play,
     run,
+    until_resumed,
     without_stalls,
 )
 from tests.tiers import first_in_ci, in_ci, size
@@ -37,7 +39,7 @@ from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.tools.backup.copying import _Copier
 
 # A short disk links nothing, so these cases begin with an ample one.
-LINKED, AMPLE_BYTES = "itself, after linking", 5 * LEAST_DISK_BYTES
+LINKED = "itself, after linking"
 
 
 @pytest.mark.parametrize("seed", in_ci([1], range(size(40, full=400))))
@@ -88,15 +90,7 @@ def fill_and_remedy(remedy, filler, mode=Kind.FILE):
             await asyncio.sleep(75)
             assert now() - max(kept.acked.values()) > 20
             producers["a"].cancel()
-            began_s, before = now(), len(kept.acked)
-            if remedy == "delete":
-                await client.delete_channel("a")
-            else:
-                await client.alter_channel("a", retention_bytes=10 * MB)
-            while len(kept.acked) < before + 20:
-                assert now() < began_s + 60, "writes did not resume"
-                await asyncio.sleep(1)
-            await kept.check(client)
+            await until_resumed(client, remedy, kept)
 
         await machine.until_killed(topics, work)
 
