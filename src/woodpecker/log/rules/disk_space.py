@@ -39,6 +39,10 @@ the file holds back other programs.
 The file grows with the logs, and goes when the disk is no longer short or the service stops.
 It stays on a tight disk, where the next start may need it in order to free space.
 
+While the disk was ample, the archive may have linked whole segments. Such a file goes only when all
+its live bytes have been copied, which can be more than the headroom. So the set-aside file also holds
+as much as the largest of them needs, and producers do not get that part while it is lent.
+
 A program that is still filling the disk would take that space as well. On a nearly exhausted
 disk, it is therefore given up only once the free space stands still, or after twenty seconds.
 """
@@ -269,15 +273,20 @@ def to_rewrite(
             yield obj.token
 
 
-def set_aside_bytes(disk: DiskSpace, stored_bytes: int) -> int:
+def set_aside_bytes(disk: DiskSpace, stored_bytes: int, release_bytes: int = 0) -> int:
     """Return the size that the set-aside file should have on a short disk.
 
     Args:
         stored_bytes: what the logs and their archives take of the disk.
+        release_bytes: the most that must be copied before one linked file can go.
     """
-    spare_bytes = disk.free_bytes + disk.aside_bytes - 2 * _for_records_bytes(disk)
+    own_bytes = disk.free_bytes + disk.aside_bytes
+    wanted_bytes = _wanted_aside_bytes(disk, stored_bytes)
+    # Producers keep half, or this alone could make the disk full, and keep it so after a remedy.
+    wanted_bytes += min(release_bytes, max(own_bytes - wanted_bytes - disk.headroom_bytes, 0) // 2)
+    spare_bytes = own_bytes - 2 * _for_records_bytes(disk)
     # It never shrinks here, because its space is given up only for work that frees space.
-    return max(min(_wanted_aside_bytes(disk, stored_bytes), spare_bytes), disk.aside_bytes)
+    return max(min(wanted_bytes, spare_bytes), disk.aside_bytes)
 
 
 def keeps_aside_when_stopped(disk: DiskSpace, room: Room, stored_bytes: int) -> bool:

@@ -38,6 +38,7 @@ class NodeDisks:
         self._due_ms: dict[str, float] = {}
         self._lent_ms: dict[str, float] = {}
         self._stored_bytes: dict[str, int] = {}
+        self._release_bytes: dict[str, int] = {}
         self._scope = Scope(runtime)
 
     async def look(self, storage: str, *, at_once: bool = False) -> tuple[DiskSpace | None, Room]:
@@ -50,9 +51,13 @@ class NodeDisks:
         if space is not None:
             users = [use for use, used in self.users.items() if used == storage]
             self._stored_bytes[storage] = settings.workers * sum(use.stored_bytes for use in users)
+            self._release_bytes[storage] = max((use.release_bytes for use in users), default=0)
+            reserve_bytes = settings.workers * sum(use.reserve_bytes for use in users)
+            if now_ms < self._lent_ms.get(storage, now_ms):
+                reserve_bytes += self._release_bytes[storage]
             room = disk_space.room_on(
                 space,
-                reserve_bytes=settings.workers * sum(use.reserve_bytes for use in users),
+                reserve_bytes=reserve_bytes,
                 writers=settings.workers * sum(use.is_written for use in users),
                 object_bytes=settings.archive_object_bytes,
             )
@@ -69,7 +74,9 @@ class NodeDisks:
             if space.aside_bytes:
                 await self.disks.set_aside(storage, 0)
         elif now_ms >= self._lent_ms.get(storage, now_ms):
-            size_bytes = disk_space.set_aside_bytes(space, self._stored_bytes[storage])
+            size_bytes = disk_space.set_aside_bytes(
+                space, self._stored_bytes[storage], self._release_bytes[storage]
+            )
             if size_bytes >= space.aside_bytes + room.round_bytes // 4:
                 # A cancelled call would go on in its thread, and could create the file after `stop`.
                 task = self._scope.task(self.disks.set_aside(storage, size_bytes), "set aside")
@@ -117,6 +124,7 @@ class DiskUse:
         space, room: the result of the last ``look``.
         reserve_bytes: what the log needs in order to free its oldest segment.
         stored_bytes: what the log and its archive take of the disk.
+        release_bytes: on a short disk, the most that must be copied before a linked file can go.
         is_written: whether it has got messages in the last second.
         status: how the used space divides, or None in a bucket.
     """
@@ -127,7 +135,7 @@ class DiskUse:
     ) -> None:  # fmt: skip
         self.space: DiskSpace | None = None
         self.room = disk_space.ample_room(settings.archive_object_bytes)
-        self.reserve_bytes = self.stored_bytes = self._copy_bytes = 0
+        self.reserve_bytes = self.stored_bytes = self.release_bytes = self._copy_bytes = 0
         self.is_written = False
         self.status: DiskStatus | None = None
         self._node = node
@@ -170,6 +178,7 @@ class DiskUse:
             + self._figures.stored_bytes
             + self._figures.unused_bytes
         )
+        self.release_bytes = self._figures.release_bytes() if self.room.is_short else 0
         self._node.users[self] = storage
         self.space, self.room = await self._node.look(storage, at_once=at_once)
 

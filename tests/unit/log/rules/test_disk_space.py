@@ -103,6 +103,12 @@ def test_the_space_that_is_set_aside_follows_what_is_stored():
     assert found == [8, 8, 24, 48, 48]
 
 
+def test_the_space_for_releasing_a_linked_file_leaves_producers_half_of_what_is_usable():
+    spaces = disk(4000), disk(376), disk(228, aside_mib=148), disk(170), disk(26)
+    found = [disk_space.set_aside_bytes(one, 1 << 40, 256 * MIB) // MIB for one in spaces]
+    assert found == [48 + 256, 48 + 100, 48 + 100, 48, 10]
+
+
 @pytest.mark.parametrize("stored_kib", [1200, 1535, 2047, 2559])
 def test_what_a_small_store_sets_aside_is_enough_to_copy_all_of_it(stored_kib):
     size_bytes = stored_kib << 10

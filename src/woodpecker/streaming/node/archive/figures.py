@@ -65,6 +65,7 @@ class ArchiveFigures:
         self._fold = fold
         self._runtime = runtime
         self._counted = (-1, float("-inf"))  # the fold's seq and the time
+        self._release = (0, float("-inf"))  # its size, and when that was found
         self._due: deque[_Due] = deque()
         self._recorded_ms = runtime.monotonic_ms()
         self._gathered_seq = self._spared_bytes = 0
@@ -127,6 +128,14 @@ class ArchiveFigures:
         """Take this leader's debts out of those of its node."""
         for debt in (self.copying, self.merging, self.compacting):
             debt.set(0)
+
+    def release_bytes(self) -> int:
+        """Return the most live bytes of any linked file. The search is too long for every call."""
+        if (now_ms := self._runtime.monotonic_ms()) >= self._release[1] + COUNT_EVERY_MS:
+            objects = self._fold.archive_objects.values()
+            sizes = (obj.used_bytes for obj in objects if obj.is_linked)
+            self._release = max(sizes, default=0), now_ms
+        return self._release[0]
 
     def count(self, every_ms: float = COUNT_EVERY_MS) -> None:
         """Update the sizes, unless nothing has changed or they were counted a moment ago."""
