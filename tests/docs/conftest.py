@@ -6,11 +6,13 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
+from subprocess import PIPE
 
 import pytest
 from tests.docs.pages import ROOT
-from tests.processes import spawn
+from tests.processes import running, spawn
 
 from woodpecker.base.host.ports import free_port
 
@@ -37,6 +39,7 @@ class Shell:
         }
         self.moves = {"/tmp/woodpecker-": f"{directory}/"}
         self._servers: list[subprocess.Popen[str]] = []
+        self._groups: list[int] = []
 
     def move_ports(self, first: int, count: int) -> None:
         """Have free ports in place of ``first``, ``first + 1`` and so on."""
@@ -78,15 +81,29 @@ class Shell:
 
         Whether a command says that it is still trying depends only on the speed of the machine.
         """
-        done = subprocess.run(
-            argv, input=self.text(block), env=self.env, cwd=self.directory,
-            capture_output=True, text=True, check=False, timeout=timeout_s,
-        )  # fmt: skip
+        done = self._in_a_group(argv, self.text(block), timeout_s)
         assert done.returncode == code, done.stderr + done.stdout
         assert code or not re.sub(r"(?m)^woodpecker: still trying: .*\n", "", done.stderr), (
             done.stderr
         )
         return done.stdout + (done.stderr if code else "")
+
+    def _in_a_group(
+        self, argv: tuple[str, ...], script: str, timeout_s: int
+    ) -> subprocess.CompletedProcess[str]:
+        """Run a script, and note its process group if some of it runs on, such as orphaned workers."""
+        with running(
+            argv, env=self.env, cwd=self.directory, stdin=PIPE, stderr=PIPE, text=True,
+            start_new_session=True,
+        ) as process:  # fmt: skip
+            try:
+                output, errors = process.communicate(script, timeout_s)
+            finally:
+                # The id of an empty group may soon be that of a stranger.
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, 0)
+                    self._groups.append(process.pid)
+        return subprocess.CompletedProcess(argv, process.returncode, output, errors)
 
     def serve(self, command: str, ready: Callable[[str], bool]) -> str:
         """Start a server; return the line that tells that it is ready."""
@@ -113,7 +130,10 @@ class Shell:
         assert self._servers.pop(number).returncode == 0
 
     def close(self) -> None:
-        """End the servers, the last one first; each must end in good order."""
+        """Kill what scripts have left, and end the servers, the last one first and in good order."""
+        while self._groups:
+            with suppress(ProcessLookupError):
+                os.killpg(self._groups.pop(), signal.SIGKILL)
         codes = []
         for server in reversed(self._servers):
             server.send_signal(signal.SIGINT)
