@@ -39,6 +39,7 @@ from tests.combinations.day.expiry import Expiring, Unjoined
 from tests.combinations.day.feature import Feature
 from tests.combinations.day.finishing import Finishing
 from tests.combinations.day.idle_channels import Conditional
+from tests.combinations.day.linking import Linked
 from tests.combinations.day.memory import SmallBudget
 from tests.combinations.day.merged_calls import MergedCalls
 from tests.combinations.day.newest import Newest
@@ -71,6 +72,7 @@ CHOICES = {
         "own_log": partial(OwnLog, partitions=2),
         "retention": Expiring,
         "unjoined": Unjoined,
+        "linked": partial(Linked, partitions=2),
         "own_mode": partial(OwnMode, partitions=3),
     },
     "access": {"open": Feature, "secret": Secret, "users_tls": UsersWithTls, "quota": Quota},
@@ -100,6 +102,8 @@ IMPOSSIBLE = [
     # Rebalancing needs a second process, and never splits a dedicated log.
     {"service": "standalone", "logs": "split"},
     {"topic": "own_log", "logs": "split"},
+    # Only logs of mode file in a directory are linked.
+    *({"topic": "linked", "store": name} for name in ("bucket", "etcd", "quorum")),
     # An erasure waits for the journal of a dead member.
     {"service": "one_dead", "deletion": "erased"},
     # An application is one member without a console, and its own user has all rights.
@@ -108,7 +112,7 @@ IMPOSSIBLE = [
     {"service": "shared", "client": "http"},
     *({"service": "shared", "access": name} for name in ("secret", "users_tls", "quota")),
     # These need a server's settings for tests, or its page of metrics.
-    *({"service": "shared", "topic": name} for name in ("retention", "unjoined")),
+    *({"service": "shared", "topic": name} for name in ("retention", "unjoined", "linked")),
     {"service": "shared", "memory": "small_budget"},
     {"service": "shared", "process": "full"},
 ]
