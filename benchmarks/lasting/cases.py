@@ -81,8 +81,9 @@ CASES = {
     "steady-shards-bucket": Case(replace(ROWS, mb_s=60), 24),
     # A release that joins all slices has joined most of these by the time they are read.
     "catch-up": Case(STEADY, 30, read_s=3, settings="archive_slice_bytes=32000000", shown=READS),
-    "catch-up-disk": Case(STEADY, 24, is_on_disk=True, read_s=4, shown=READS),
-    # Nothing expires, and the bound is small, so the last third runs beside the late copy.
+    "catch-up-disk": Case(FLOOD, 18, is_on_disk=True, read_s=4, shown=READS),
+    # The bound on linked files is small, so the last third runs beside their release. Only this
+    # tree knows that setting.
     "late-copy-disk": Case(
         FLOOD, 90, is_on_disk=True, settings="archive_unreleased_bytes=2000000000"
     ),
