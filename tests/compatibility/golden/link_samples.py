@@ -20,8 +20,8 @@ ENTRIES = [
 ]  # fmt: skip
 FILE = bytes(20) + b"a" * 100 + b"b" * 300 + bytes(30) + b"c" * 150
 SLICE = Slice(
-    7, 0, 674, 52, 14269839794362840788, 5, 12, 10, 14, 100, 103, 90, 6, 555, 0, False, 4,
-    Links(253, 120, ((9, 550),)),
+    7, 0, 695, 72, 14610567764871654396, 5, 12, 10, 14, 100, 103, 90, 6, 555, 0, False, 4,
+    Links(274, 120, ((9, 550),)),
 )  # fmt: skip
 RECORD = LinkArchives(
     objects=(
@@ -34,7 +34,7 @@ COLUMN = kinds.StreamColumn(term=5, limit=99, low=90, body=RECORD)
 
 
 def encode_slice() -> bytes:
-    """Two blocks, each with one hole."""
+    """Three blocks, of which the first and the last have a hole."""
     writer = slices.SliceWriter(7, 400, has_end_index=True, link_bytes=100)
     for entry in ENTRIES:
         writer.add(entry)
