@@ -220,7 +220,7 @@ def test_a_flipped_bit_costs_only_its_batch_even_after_the_release(play):
         objects[key] = replace(objects[key], data=bytes(data))
         await restart(channels)
         site = Site(channels.service.runtime, channels.store, None)
-        with pytest.raises(wp.Corrupt, match=f"channel '{name}'.* damaged"):
+        with pytest.raises(wp.Corrupt, match=f"channel '{name}'.* damaged.*channel verify"):
             await site.back_up()
         whole = 3  # the first message of the second batch
         for hours, named in ((0, key[-16:]), (24, "")):

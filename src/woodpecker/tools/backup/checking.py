@@ -87,7 +87,9 @@ def _checking_linked(users: Sequence[_ListedSlice], where: str) -> Check:
 
     names = sorted({user.channel for user in users})
     named = ", ".join(map(repr, names[:MOST_NAMED])) + (", ..." if names[MOST_NAMED:] else "")
-    return checking_blocks(is_needed, f"channel {named} may be damaged in {where}")
+    # The channels share the file's blocks, and most of them are probably whole.
+    advice = " (`woodpecker channel verify` tells which of them are)" if names[1:] else ""
+    return checking_blocks(is_needed, f"channel {named} may be damaged in {where}{advice}")
 
 
 def _checking_fork(where: str) -> Check:

@@ -22,6 +22,7 @@ from woodpecker.observability.names import Counter
 from woodpecker.streaming.core.archive import linking
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.archive.rules import name_of
+from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.batch_meta import Delete
 from woodpecker.streaming.node.upkeep.metrics import Counts
 from woodpecker.testing.virtual import on_virtual_time
@@ -250,15 +251,29 @@ async def test_compaction_that_is_turned_on_later_reads_the_linked_payloads():
 
 @on_virtual_time
 async def test_a_flipped_bit_in_a_file_costs_one_block_and_verify_names_it():
-    async with linking_log() as (cluster, member, producing):
+    async with linking_log(**AGING) as (cluster, member, producing):
         await fill(member, producing)
         (file,), entries = files_of(member), await entries_of(member)
         spoiled = bytes([message(4)[0] ^ 1]) + message(4)[1:]
         await rewrite(cluster, name_of(file), lambda data: data.replace(message(4), spoiled))
         with pytest.raises(Corrupt, match=f"linked {file.token:016x}.* offsets 3 to 5 fails"):
             await verified(cluster, member)
+        await asyncio.sleep(AGE_S)
+        assert [one.token for one in files_of(member)] == [file.token]
         await cut_at(member, 6, entries)
         assert (await verified(cluster, member)).slices == 1
+        await asyncio.sleep(AGE_S)
+        assert (files_of(member), await archived(member)) == ([], expected(12, first=6))
+
+
+@on_virtual_time
+async def test_a_reader_is_told_which_file_is_missing():
+    async with linking_log() as (cluster, member, producing):
+        await fill(member, producing)
+        (file,) = files_of(member)
+        await cluster.log.objects.delete(name_of(file))
+        with pytest.raises(Corrupt, match=f"is missing a file .*{name_of(file)}"):
+            await member.leader.slices.block(VCID, Wanted(offset=0))
 
 
 @on_virtual_time

@@ -268,7 +268,9 @@ class Slices:
                 return Block((), offset_before)
             if missing is not None and missing[0] == slices[number]:
                 where = self._store.where(slices[number])
-                text = f"{where} is missing: restore the object from a backup"
+                # A slice with links needs several objects, and only the store's error says which.
+                cause = f" a file ({missing[1]})" if slices[number].links else ""
+                text = f"{where} is missing{cause}: restore the object from a backup"
                 raise Corrupt(text, where=where) from missing[1]
             try:
                 block = await self._read(stream, slices, number, waits=waits)

@@ -148,13 +148,14 @@ class Scrubbing:
         if (await layout_of(self._leader)).open_from >= seq:
             return ""
         self._leader.writer.roll()
-        return "cannot close its segment: see its member's log output"
+        return "has not closed its segment yet: if this lasts, see its member's log output"
 
     async def _is_safe_below(self, seq: int) -> str:
         if obstacle := await self._is_closed_below(seq):
             return obstacle
-        is_safe = (await layout_of(self._leader)).safe >= seq
-        return "" if is_safe else "has unsealed segments: see its member's log output"
+        if (await layout_of(self._leader)).safe >= seq:
+            return ""
+        return "has unsealed segments: if this lasts, see its member's log output"
 
     async def _is_copied(self, seq: int) -> str:
         fold = self._fold
@@ -163,7 +164,7 @@ class Scrubbing:
             return ""
         if fold.low < seq or any(isinstance(key, int) for key in fold.open_txns):
             return "has an open transaction: wait for its timeout, or abort it"
-        return "is not archived yet: see its member's log output"
+        return "is not archived yet: if this lasts, see its member's log output"
 
     async def _is_reported(self, seq: int) -> str:
         if not self._is_split or self._freeing.has_reported(seq):
