@@ -249,8 +249,8 @@ async def test_a_consumer_two_seconds_behind_reads_from_memory(monkeypatch, clie
     sizes = {"tail_bytes": 480_000, "archive_object_bytes": 25_000, "archive_block_bytes": 1 << 18}
     times = {"archive_interval_ms": 20_000, "archive_min_age_ms": 60_000}
     async with shared_log(**sizes, **times) as (cluster, member, producing):
-        partition, reads, read = await opened(cluster, member), [], ArchiveStore.read
-        monkeypatch.setattr(ArchiveStore, "read", lambda *args: reads.append(1) or read(*args))
+        partition, reads, read = await opened(cluster, member), [], ArchiveStore.read_parts
+        monkeypatch.setattr(ArchiveStore, "read_parts", lambda *a: reads.append(1) or read(*a))
         readers = watch_readers(monkeypatch)
 
         async def send_and_read(offset):
