@@ -255,7 +255,7 @@ def on_a_full_disk(work):
 
 
 async def read_slowly(_, client, kept, make_room):
-    read, now = ArchiveStore.read, asyncio.get_running_loop().time
+    read, now = ArchiveStore.read_parts, asyncio.get_running_loop().time
     until_s, gone = now() + 1, []
 
     async def late_read(store, of, *arguments):
@@ -270,7 +270,7 @@ async def read_slowly(_, client, kept, make_room):
 
     vcid = (await client.open_channel("kept")).vcid
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(ArchiveStore, "read", late_read)
+        patch.setattr(ArchiveStore, "read_parts", late_read)
         await asyncio.gather(kept.check(client), disturb())
     assert any(gone)
 

@@ -26,7 +26,7 @@ class Reads:
     def __init__(self, monkeypatch, service):
         self.size_bytes = self.running = self.most_running = self.most_memory = self.failures = 0
         self.count = self.running_bytes = self.most_running_bytes = 0
-        read, budget = ArchiveStore.read, service.node._context.budget
+        read, budget = ArchiveStore.read_parts, service.node._context.budget
 
         async def counted(store, *wanted):
             self.count += 1
@@ -43,10 +43,10 @@ class Reads:
             if self.failures:
                 self.failures -= 1
                 raise Unavailable("the bucket is away")
-            self.size_bytes += len(data)
+            self.size_bytes += sum(map(len, data))
             return data
 
-        monkeypatch.setattr(ArchiveStore, "read", counted)
+        monkeypatch.setattr(ArchiveStore, "read_parts", counted)
 
 
 @pytest.fixture

@@ -152,8 +152,8 @@ async def test_readers_share_an_index_and_advance_while_the_slices_change(monkey
 
     async with one_slice() as (_, service):
         leader, vcid, (only,) = await archive_of(service, "t")
-        read, lengths = ArchiveStore.read, []
-        monkeypatch.setattr(ArchiveStore, "read", read_and_change)
+        read, lengths = ArchiveStore.read_parts, []
+        monkeypatch.setattr(ArchiveStore, "read_parts", read_and_change)
         for offset in (25, 7, 16, *range(COUNT)):
             block = await leader.slices.block(vcid, Wanted(offset=offset))
             assert block.entries[0].offset == block.offset_before == offset
