@@ -4,8 +4,8 @@
   found in it with its lengths. It stays pending for as long as a round may name it again.
 - [C1751] A linked file counts as having dead bytes from its first record on, because nothing lists
   what else its segment held. So it is released within the time for dead bytes, and by any erasure.
-- [C1752] A log keeps no more in linked files than an erasure can copy in its time. It releases the
-  oldest ones before it reaches that bound, and links nothing while it is there.
+- [C1752] An erasure must copy all linked files of a log, so their size has a bound. The log releases
+  the oldest ones before it reaches that bound, and no round begins to link while it is there.
 
 Releasing a file means copying the slices that use it. That is the only time at which their payloads
 are written again, so adjacent slices are joined on the way.
